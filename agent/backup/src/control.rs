@@ -1,4 +1,8 @@
-//! The process's side of the connection to its daemon: statuses, the release, and the limit of the rate.
+//! The volume process's end of the control socket to its daemon.
+//!
+//! All parts of a job use [`Control`] to report statuses and progress, to wait for the daemon's release, and to keep to
+//! the rate limit. Every job ends in [`Control::finish`], also after a panic or when the daemon closes the socket. That
+//! function thaws the containers and releases the locks in the repository before the process exits.
 
 use std::{
     fs::File,
@@ -22,11 +26,13 @@ use crate::{JobError, Result, freezer, store};
 /// Minimum interval between two statuses that differ only in their progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The default reports to nobody.
+/// A handle to the control socket. Cheap to clone. The default value is not connected, and discards all reports.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Control {
     reporter: Arc<Mutex<Reporter>>,
+    /// Set when the daemon allows the last pass, or confirms that the input is complete.
     release: Arc<OnceLock<v1::VolumeJobRelease>>,
+    /// Set when the leader allows the removal of older backups.
     permission: Arc<OnceLock<()>>,
 }
 
@@ -40,10 +46,12 @@ struct Reporter {
     allowed_at: Option<Instant>,
 }
 
+/// Returns the socket for bulk data, which the daemon has passed as the standard output.
 pub(crate) fn data_socket() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }
 
+/// Reads one message, which has its length in four bytes before it.
 fn receive<M: Message + Default>(socket: &mut File) -> io::Result<M> {
     let mut length = [0; 4];
     let mut bytes = Vec::new();
@@ -55,23 +63,14 @@ fn receive<M: Message + Default>(socket: &mut File) -> io::Result<M> {
 }
 
 impl Control {
-    /// From now on, the process exits with its daemon.
+    /// Reads the job from the control socket. From then on, the process exits when the daemon closes that socket.
     pub(crate) fn connect() -> io::Result<(Self, v1::VolumeJob)> {
         let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
         let control = Self::default();
         let job = receive(&mut socket)?;
         control.reporter.locked().socket = Some(socket.try_clone()?);
         let listener = control.clone();
-        thread::spawn(move || {
-            while let Ok(release) = receive::<v1::VolumeJobRelease>(&mut socket) {
-                if release.may_remove {
-                    let _ = listener.permission.set(());
-                } else {
-                    let _ = listener.release.set(release);
-                }
-            }
-            listener.finish(Err(JobError::Other(String::new())))
-        });
+        thread::spawn(move || listener.listen(socket));
         // A panic in one of the library's threads could leave the others waiting.
         let observer = control.clone();
         std::panic::set_hook(Box::new(move |panic| {
@@ -83,8 +82,21 @@ impl Control {
         Ok((control, job))
     }
 
+    /// Receives the daemon's releases until it closes the socket, which cancels the job.
+    fn listen(&self, mut socket: File) {
+        while let Ok(release) = receive::<v1::VolumeJobRelease>(&mut socket) {
+            if release.may_remove {
+                let _ = self.permission.set(());
+            } else {
+                let _ = self.release.set(release);
+            }
+        }
+        self.finish(Err(JobError::Other(String::new())))
+    }
+
+    /// Thaws the containers, reports the result, releases the locks in the repository, and exits the process.
     pub(crate) fn finish(&self, result: Result<()>) -> ! {
-        // No other thread can freeze or report after this one.
+        // Both guards are held until the exit, so no other thread can freeze a container or report afterwards.
         let _thawed = freezer::thaw();
         let mut reporter = self.reporter.locked();
         let status = &mut reporter.status;
@@ -96,14 +108,19 @@ impl Control {
         match result {
             Ok(()) => {}
             Err(JobError::WrongPassword(error)) => {
-                (status.error, status.is_wrong_password) = (error, true)
+                status.error = error;
+                status.is_wrong_password = true;
             }
-            Err(JobError::Damaged(error)) => (status.error, status.is_damaged) = (error, true),
+            Err(JobError::Damaged(error)) => {
+                status.error = error;
+                status.is_damaged = true;
+            }
             Err(JobError::Other(error)) => status.error = error,
         }
         reporter.send();
-        // Only a job that is cancelled or has crashed still has locks. The error ends its writes and repetitions.
-        drop(store::note_error(JobError::Other(String::new())));
+        // Only a job that was cancelled or has crashed still has locks. Recording an error first stops its other
+        // threads from writing to the store and from retrying requests.
+        drop(store::record_error(JobError::Other(String::new())));
         store::lock::release_all();
         process::exit(0)
     }
@@ -118,44 +135,51 @@ impl Control {
         self.release.wait()
     }
 
-    /// Returns once the leader has said that it still wants this backup. A node that is cut off cannot know that.
+    /// Waits until the leader confirms that it still wants this backup. A node that is cut off cannot know that itself.
     pub(crate) fn wait_for_permission(&self) {
         self.report(|status| status.awaits_permission = true);
         self.permission.wait();
     }
 
-    /// Starts the progress from zero. A rate of zero is no limit.
+    /// Resets the progress to zero, and sets the rate limit. A rate of zero means no limit.
     pub(crate) fn begin(&self, total_bytes: u64, bytes_per_second: u64) {
         self.reporter.locked().bytes_per_second = bytes_per_second;
         self.restart(total_bytes);
     }
 
-    /// The same at the present rate.
+    /// Resets the progress to zero, and keeps the rate limit.
     pub(crate) fn restart(&self, total_bytes: u64) {
-        self.report(|status| (status.done_bytes, status.total_bytes) = (0, total_bytes));
+        self.report(|status| {
+            status.done_bytes = 0;
+            status.total_bytes = total_bytes;
+        });
     }
 
-    /// Counts bytes, and waits as the rate demands.
+    /// Adds bytes to the progress, and sleeps for as long as the rate limit demands.
     pub(crate) fn count(&self, bytes: usize) {
         let mut reporter = self.reporter.locked();
         let now = Instant::now();
         reporter.status.done_bytes += bytes as u64;
         if reporter
             .sent_at
-            .is_none_or(|at| at + PROGRESS_INTERVAL <= now)
+            .is_none_or(|sent_at| sent_at + PROGRESS_INTERVAL <= now)
         {
             reporter.send();
         }
-        if let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(reporter.bytes_per_second) {
-            let recent = reporter
-                .allowed_at
-                .filter(|at| *at + PROGRESS_INTERVAL > now);
-            let allowed_at = *reporter
-                .allowed_at
-                .insert(recent.unwrap_or(now) + Duration::from_nanos(nanos));
-            drop(reporter);
-            thread::sleep(allowed_at.saturating_duration_since(now));
+        if reporter.bytes_per_second == 0 {
+            return;
         }
+        let duration =
+            Duration::from_nanos(bytes as u64 * 1_000_000_000 / reporter.bytes_per_second);
+        // A short delay can be made up for. After a longer one, the limit starts again from now.
+        let start = match reporter.allowed_at {
+            Some(allowed_at) if allowed_at + PROGRESS_INTERVAL > now => allowed_at,
+            Some(_) | None => now,
+        };
+        let allowed_at = start + duration;
+        reporter.allowed_at = Some(allowed_at);
+        drop(reporter);
+        thread::sleep(allowed_at.saturating_duration_since(now));
     }
 }
 
@@ -163,7 +187,7 @@ impl Reporter {
     fn send(&mut self) {
         self.sent_at = Some(Instant::now());
         if let Some(socket) = &mut self.socket {
-            // The listener notices a daemon that is gone.
+            // If the daemon is gone, `Control::listen` ends the process.
             let _ = socket.write_all(&frame(&self.status));
         }
     }

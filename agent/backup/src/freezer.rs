@@ -1,5 +1,7 @@
-//! Freezes the cgroups of containers. They are thawed after [`FREEZE_MAX`], and when the daemon dies. If this
-//! process dies, the daemon thaws them.
+//! Freezes the cgroups of containers for the last pass of a backup.
+//!
+//! No container stays frozen for longer than [`FREEZE_MAX`]. After that time, a watchdog thaws the containers and fails
+//! the job. They are also thawed when the daemon dies. If this process dies, the daemon thaws them.
 
 use std::{
     fs, io,
@@ -19,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Control files of the cgroups that this process has frozen.
 static FROZEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Nothing is frozen while the result is held.
+/// Thaws all cgroups that this process has frozen. No thread can freeze one while the returned guard is held.
 pub(crate) fn thaw() -> MutexGuard<'static, Vec<String>> {
     let mut frozen = FROZEN.locked();
     for file in frozen.drain(..) {
@@ -29,6 +31,7 @@ pub(crate) fn thaw() -> MutexGuard<'static, Vec<String>> {
     frozen
 }
 
+/// Runs `work` while the cgroups with these control files are frozen, and reports the duration of the freeze.
 pub(crate) fn while_frozen(
     files: &[String],
     control: &Control,
@@ -40,29 +43,33 @@ pub(crate) fn while_frozen(
     let began = Instant::now();
     let watchdog = control.clone();
     let (finished, timer) = mpsc::channel::<()>();
-    thread::spawn(move || {
-        if timer.recv_timeout(FREEZE_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
-            watchdog.finish(Err(JobError::Other(format!(
-                "the last changes were not copied within the {} s for which tasks may be frozen; \
-                 use the method command or stop, or a file system that can clone files, such as \
-                 XFS",
-                FREEZE_MAX.as_secs()
-            ))));
-        }
-    });
+    thread::spawn(move || fail_after_timeout(&timer, &watchdog));
     let result = files
         .iter()
         .try_for_each(|file| freeze(file))
         .and_then(|()| work());
-    drop((thaw(), finished));
-    control.report(|status| {
-        status.frozen_ms = u64::try_from(began.elapsed().as_millis())
-            .unwrap_or(u64::MAX)
-            .max(1)
-    });
+    drop(thaw());
+    // This stops the watchdog.
+    drop(finished);
+    let frozen_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    // Zero would mean that nothing was frozen.
+    control.report(|status| status.frozen_ms = frozen_ms.max(1));
     result
 }
 
+/// Fails the job, which thaws the containers, unless the sender of `timer` is dropped within [`FREEZE_MAX`].
+fn fail_after_timeout(timer: &mpsc::Receiver<()>, control: &Control) {
+    if timer.recv_timeout(FREEZE_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
+        control.finish(Err(JobError::Other(format!(
+            "the last changes were not copied within the {} s for which tasks may be frozen; \
+             use the method command or stop, or a file system that can clone files, such as \
+             XFS",
+            FREEZE_MAX.as_secs()
+        ))));
+    }
+}
+
+/// Freezes a cgroup, and waits until the kernel reports it as frozen. Succeeds if the cgroup no longer exists.
 fn freeze(file: &str) -> io::Result<()> {
     let path = Path::new(file);
     let value = freezer_value(file, true);

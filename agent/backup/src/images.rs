@@ -1,5 +1,8 @@
-//! The blobs of the cluster's images, as the directory `/images` in the backups of its state. A blob is named by its
-//! content, so one that an earlier backup has is never read again.
+//! Backs up and restores the blobs of the cluster's images.
+//!
+//! They are the files of the directory `/images` in the backups of the cluster's state. The name of a blob is the
+//! digest of its content, so a blob that the previous backup has is not read again. A blob that is missing on this host
+//! does not fail the backup, but [`missing_image_warning`] then keeps the older backups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +15,7 @@ use muster_files::{self as files, FileMetadata};
 use muster_proto::v1;
 use muster_types::cluster_image::digits;
 use rustic_core::{
-    ReadSourceEntry,
+    ReadSourceEntry, RusticResult,
     repofile::{Node, SnapshotFile},
 };
 use rustix::fs::FileType;
@@ -21,12 +24,12 @@ use crate::{
     JobError, Result,
     backup::{
         entries::{Content, Entries},
-        failed,
+        record_io_error,
     },
     control::Control,
     repository::{self, IndexedRepository, node},
     source::Entry,
-    store::note_error,
+    store::record_error,
 };
 
 const IMAGES: &str = "images";
@@ -40,32 +43,30 @@ fn blobs(image: &v1::ClusterImage) -> impl Iterator<Item = &str> {
     digests.filter_map(|digest| digits(digest))
 }
 
-/// Returns the blobs that a backup has, by name.
+/// Returns the blobs of images that a backup has completely, by name.
 fn stored(repository: &IndexedRepository, snapshot: &SnapshotFile) -> BTreeMap<String, Node> {
     let directory = repository
         .node_from_snapshot_and_path(snapshot, IMAGES)
         .ok();
     let tree = directory.and_then(|directory| repository.get_tree(&directory.subtree?).ok());
-    let is_whole = |node: &Node| {
-        node.content
-            .iter()
-            .flatten()
-            .all(|blob| repository.get_index_entry(blob).is_ok())
-    };
-    let nodes = tree.unwrap_or_default().nodes.into_iter().filter(is_whole);
+    let nodes = tree
+        .unwrap_or_default()
+        .nodes
+        .into_iter()
+        .filter(|node| repository::has_all_blobs(repository, node));
     nodes
         .map(|node| (node.name().to_string_lossy().into_owned(), node))
         .collect()
 }
 
-/// Leaves out the blobs that neither the parent nor this host has.
+/// Returns the entries for the blobs of the job's images. Blobs that neither the parent nor this host has are skipped.
 pub(crate) fn entries(
     job: &v1::VolumeJob,
     repository: &IndexedRepository,
     parent: Option<&SnapshotFile>,
     control: &Control,
 ) -> Entries {
-    let mut known = parent
+    let mut parent_nodes = parent
         .map(|parent| stored(repository, parent))
         .unwrap_or_default();
     let names: BTreeSet<String> = job
@@ -74,54 +75,61 @@ pub(crate) fn entries(
         .flat_map(blobs)
         .map(str::to_owned)
         .collect();
-    let directory = Path::new(&job.blobs_path).to_owned();
+    if names.is_empty() {
+        return Box::new(std::iter::empty());
+    }
+    let blob_directory = Path::new(&job.blobs_path).to_owned();
     let control = control.clone();
-    let node = |name: &str, kind: FileType, size| {
-        let metadata = FileMetadata {
-            mode: kind.as_raw_mode() | 0o755,
-            size,
-            ..FileMetadata::default()
-        };
-        node::of(&Entry {
-            name: name.into(),
-            metadata,
-            ..Entry::default()
-        })
-        .map_err(failed)
-    };
-    let root = Path::new("/").join(IMAGES);
-    let first = (!names.is_empty()).then(|| {
-        Ok(ReadSourceEntry {
-            path: root.clone(),
-            node: node(IMAGES, FileType::Directory, 0)?,
-            open: None,
-        })
+    let directory = new_node(IMAGES, FileType::Directory, 0).map(|node| ReadSourceEntry {
+        path: Path::new("/").join(IMAGES),
+        node,
+        open: None,
     });
     let files = names.into_iter().filter_map(move |name| {
-        let path = root.join(&name);
-        if let Some(node) = known.remove(&name) {
-            return Some(Ok(ReadSourceEntry {
-                path,
-                node,
-                open: None,
-            }));
-        }
-        let file = File::open(directory.join(&name)).ok()?;
-        let size = file.metadata().ok()?.len();
-        let open = Some(Content::of_file(file, size, &path, &control));
-        Some(
-            node(&name, FileType::RegularFile, size).map(|node| ReadSourceEntry {
-                path,
-                node,
-                open,
-            }),
-        )
+        blob_entry(&name, parent_nodes.remove(&name), &blob_directory, &control)
     });
-    Box::new(first.into_iter().chain(files))
+    Box::new(std::iter::once(directory).chain(files))
 }
 
-/// Returns what to say about an image that the new backup lacks.
-pub(crate) fn left_out(
+/// Returns the entry of a blob. It has content only if the parent has no node for it. Returns `None` if this host lacks
+/// the blob too.
+fn blob_entry(
+    name: &str,
+    parent_node: Option<Node>,
+    blob_directory: &Path,
+    control: &Control,
+) -> Option<RusticResult<ReadSourceEntry<Content>>> {
+    let path = Path::new("/").join(IMAGES).join(name);
+    if let Some(node) = parent_node {
+        return Some(Ok(ReadSourceEntry {
+            path,
+            node,
+            open: None,
+        }));
+    }
+    let file = File::open(blob_directory.join(name)).ok()?;
+    let size = file.metadata().ok()?.len();
+    let open = Some(Content::of_file(file, size, &path, control));
+    let node = new_node(name, FileType::RegularFile, size);
+    Some(node.map(|node| ReadSourceEntry { path, node, open }))
+}
+
+fn new_node(name: &str, kind: FileType, size: u64) -> RusticResult<Node> {
+    let metadata = FileMetadata {
+        mode: kind.as_raw_mode() | 0o755,
+        size,
+        ..FileMetadata::default()
+    };
+    let entry = Entry {
+        name: name.into(),
+        metadata,
+        ..Entry::default()
+    };
+    node::of(&entry).map_err(record_io_error)
+}
+
+/// Returns a warning about the first of the job's images that the new backup lacks.
+pub(crate) fn missing_image_warning(
     job: &v1::VolumeJob,
     repository: &IndexedRepository,
     snapshot: &SnapshotFile,
@@ -130,11 +138,11 @@ pub(crate) fn left_out(
         return None;
     }
     let stored = stored(repository, snapshot);
-    let lacking = job
+    let missing = job
         .images
         .iter()
         .find(|image| blobs(image).any(|name| !stored.contains_key(name)));
-    lacking.map(|image| {
+    missing.map(|image| {
         format!(
             "the backup lacks image {}, so no older one was removed",
             image.name
@@ -158,19 +166,13 @@ pub(crate) fn restore(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let repository = repository::open(job, store)?;
         let snapshots = repository::snapshots(&repository)?.intact;
         let repository = repository.to_indexed()?;
-        let write = |node: &Node, path: &Path| {
-            let mut file = File::create(path).map_err(failed)?;
-            let next = "free some space on the leader's host";
-            files::check_room(&file, node.meta.size.saturating_mul(2), next).map_err(failed)?;
-            repository.dump(node, &mut file)
-        };
-        // One damaged blob does not keep the other images away.
+        // A damaged blob does not prevent the restore of the others. The first error is returned at the end.
         let mut result = Ok(());
         for snapshot in snapshots.iter().rev() {
             for (name, node) in stored(&repository, snapshot) {
                 let path = staging.join(&name);
                 if wanted.remove(name.as_str())
-                    && let Err(error) = write(&node, &path)
+                    && let Err(error) = write_blob(&repository, &node, &path)
                 {
                     drop(std::fs::remove_file(path));
                     result = result.and(Err(error));
@@ -180,8 +182,17 @@ pub(crate) fn restore(job: &v1::VolumeJob, control: &Control) -> Result<()> {
                 return result;
             }
         }
-        Err(note_error(JobError::Other(
+        Err(record_error(JobError::Other(
             "no backup has all their layers; push them again".to_owned(),
         )))
     })
+}
+
+/// Writes the content of a node to a new file, if the disk has room for twice its size.
+fn write_blob(repository: &IndexedRepository, node: &Node, path: &Path) -> RusticResult<()> {
+    let mut file = File::create(path).map_err(record_io_error)?;
+    let next_step = "free some space on the leader's host";
+    files::check_room(&file, node.meta.size.saturating_mul(2), next_step)
+        .map_err(record_io_error)?;
+    repository.dump(node, &mut file)
 }

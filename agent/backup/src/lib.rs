@@ -1,8 +1,10 @@
 //! The volume process: one host's part of a move, a backup or a restore.
 //!
-//! The daemon starts a process for each job ([`muster_proto::volume_process`]). The work blocks, cannot be cancelled
-//! and needs memory for each file, so it stays out of the daemon. The process knows directories and repositories.
-//! It knows neither tasks nor generations, and never writes to the data of a volume.
+//! The daemon starts a process for each job, and controls it as [`muster_proto::volume_process`] describes. The work
+//! stays out of the daemon because it blocks, cannot be cancelled, and needs memory for each file.
+//!
+//! The process knows only directories and restic repositories, and nothing about tasks or generations. It never writes
+//! to the data of a volume. New data goes to a staging directory, and the daemon decides what becomes of that.
 
 mod backup;
 mod control;
@@ -27,10 +29,10 @@ use self::control::Control;
 
 /// Limit of the process's memory. It is enough for about five million files.
 const MEMORY_MAX: u64 = 4 << 30;
-/// The daemon and the tasks go first when the CPU is short.
+/// Niceness of the process. It lets the daemon and the tasks go first when CPU time is short.
 const NICENESS: i32 = 5;
 
-/// An error with its next step.
+/// The reason why a job has failed. Each message ends with the next step for the user.
 #[derive(Clone, Debug)]
 enum JobError {
     WrongPassword(String),
@@ -71,15 +73,16 @@ pub fn main() -> ExitCode {
     control.finish(run(&job, &control))
 }
 
-/// Returns one job for each repository.
+/// Splits a job into one job for each repository. The job itself has the repository of `volumes[0]`, and `job.parts[i]`
+/// has that of `volumes[i + 1]`.
 fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
-    let parts = [job].into_iter().chain(&job.parts).cloned().enumerate();
-    let parts = parts.map(|(at, part)| {
-        let own = |all: &[String]| all.get(at).cloned().collect::<Vec<_>>();
-        v1::VolumeJob {
-            volumes: own(&job.volumes),
-            data_paths: own(&job.data_paths),
-            staging_paths: own(&job.staging_paths),
+    let mut jobs = Vec::new();
+    for (index, part) in std::iter::once(job).chain(&job.parts).cloned().enumerate() {
+        let select = |values: &[String]| values.get(index).cloned().into_iter().collect::<Vec<_>>();
+        jobs.push(v1::VolumeJob {
+            volumes: select(&job.volumes),
+            data_paths: select(&job.data_paths),
+            staging_paths: select(&job.staging_paths),
             repository: part.repository,
             backup_id: part.backup_id,
             owner: part.owner,
@@ -89,13 +92,13 @@ fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
             keeps_scheduled: part.keeps_scheduled,
             verified_backup_id: part.verified_backup_id,
             expected_bytes: part.expected_bytes,
-            // The user has seen only this volume's size.
-            accepts_size: job.accepts_size && at == 0,
+            // The user has seen and accepted the size of the first volume only.
+            accepts_size: job.accepts_size && index == 0,
             parts: Vec::new(),
             ..job.clone()
-        }
-    });
-    parts.collect()
+        });
+    }
+    jobs
 }
 
 fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
@@ -109,8 +112,8 @@ fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             .iter()
             .try_for_each(|part| restore::run(part, control)),
         Action::RestoreImages => images::restore(job, control),
-        Action::Dump => store::keys::with_newest(job, control, |job, later| {
-            restore::dump(job, control, control::data_socket()?, later)
+        Action::Dump => store::keys::with_newest(job, control, |job, later_keys| {
+            restore::dump(job, control, control::data_socket()?, later_keys)
         }),
         Action::Prepare => repository::prepare(job, control),
         Action::List => {

@@ -1,4 +1,8 @@
-//! Opens, creates and lists repositories.
+//! Opens, creates and lists restic repositories, and reads the tags that Muster puts on snapshots.
+//!
+//! All jobs that use a store begin here. A repository is created only by [`prepare`], and never over the remains of one
+//! that has lost its `config`. Snapshots are ordered by their [position](place_after) and not only by their time, so a
+//! wrong clock does not change which one is the latest.
 
 pub(crate) mod fetch;
 pub(crate) mod maintenance;
@@ -17,21 +21,23 @@ use muster_types::{backup::RESTORED, parse::QuotedInput};
 use rustic_core::{
     ConfigOptions, Credentials, FileType, IndexedFullStatus, KeyOptions, OpenStatus, ReadBackend,
     Repository, RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
-    repofile::{SnapshotFile, SnapshotId},
+    repofile::{Node, SnapshotFile, SnapshotId},
 };
 
 use crate::{
     JobError, Result,
     control::Control,
-    store::{Store, first_error, note_error},
+    store::{Store, first_error, record_error},
 };
 
-/// Names of a snapshot's only entry: the volume's directory, or the file with a job's input.
+/// Name of the directory in a snapshot that has the files of a volume.
 pub(crate) const DATA: &str = "data";
+/// Name of the file in a snapshot that has the input of a job, such as the dump of a database.
 pub(crate) const DUMP: &str = "dump";
 
-/// Names of tags: each volume that was backed up together with this one, and what all their backups have in common.
+/// Name of the tags that name the other volumes which were backed up together with this one.
 pub(crate) const WITH: &str = "with";
+/// Name of the tag with a random value that the snapshots of such volumes have in common.
 pub(crate) const MOMENT: &str = "moment";
 
 /// Values of the tag `reason`.
@@ -39,12 +45,13 @@ pub(crate) const SCHEDULE: &str = "schedule";
 pub(crate) const DEMAND: &str = "demand";
 pub(crate) const DEFAULT: &str = "default";
 
-/// restic's size of a pack. The library's grows with the repository, and several are in memory at once.
+/// The size of a pack, as in restic. The library's default grows with the repository, which takes too much memory
+/// because several packs are held at once.
 const PACK_SIZE: &str = "16MiB";
 
 pub(crate) type IndexedRepository = Repository<IndexedFullStatus>;
 
-/// Runs `work` with the job's store, and explains the library's errors.
+/// Runs `work` with the job's store, and replaces an error of the library with its cause.
 pub(crate) fn with_store(
     job: &v1::VolumeJob,
     control: &Control,
@@ -55,7 +62,7 @@ pub(crate) fn with_store(
     })
 }
 
-/// The same with one store for each job.
+/// Runs `work` with one store for each job. After a failure, it removes the packs that no index names.
 pub(crate) fn with_stores(
     jobs: &[v1::VolumeJob],
     control: &Control,
@@ -64,7 +71,7 @@ pub(crate) fn with_stores(
     let stores = jobs.iter().map(|job| Store::open(job).map(Arc::new));
     let stores = stores.collect::<Result<Vec<_>>>()?;
     if let Err(error) = work(&stores) {
-        drop(note_error(error.clone()));
+        drop(record_error(error.clone()));
         stores.iter().for_each(|store| store.remove_unindexed());
         return Err(error);
     }
@@ -72,7 +79,11 @@ pub(crate) fn with_stores(
     Ok(())
 }
 
-fn closed(job: &v1::VolumeJob, store: &Arc<Store>) -> RusticResult<(Repository<()>, Credentials)> {
+/// Returns the repository before it is opened, and its credentials. The job's master key is preferred to its password.
+fn unopened(
+    job: &v1::VolumeJob,
+    store: &Arc<Store>,
+) -> RusticResult<(Repository<()>, Credentials)> {
     let secrets = job
         .repository
         .clone()
@@ -98,25 +109,33 @@ pub(crate) fn open(
             "there is no repository at {}; check the URL, and mount a directory on every node",
             store.location()
         );
-        return Err(note_error(JobError::Other(missing)));
+        return Err(record_error(JobError::Other(missing)));
     }
-    let (repository, credentials) = closed(job, store)?;
+    let (repository, credentials) = unopened(job, store)?;
     repository.open(&credentials)
 }
 
+/// Returns whether the store has this repository. Fails if the repository has data but no `config`.
 pub(crate) fn exists(store: &Store) -> RusticResult<bool> {
     if !store.list(FileType::Config)?.is_empty() {
         return Ok(true);
     }
     for kind in [FileType::Snapshot, FileType::Index, FileType::Pack] {
         if !store.list(kind)?.is_empty() {
-            return Err(note_error(store.damaged("its file `config` is missing")));
+            return Err(record_error(store.damaged("its file `config` is missing")));
         }
     }
     Ok(false)
 }
 
-fn with_key(repository: &Repository<OpenStatus>) -> v1::VolumeJobStatus {
+/// Returns whether the index has all blobs of a file.
+pub(crate) fn has_all_blobs(repository: &IndexedRepository, node: &Node) -> bool {
+    let mut blobs = node.content.iter().flatten();
+    blobs.all(|blob| repository.get_index_entry(blob).is_ok())
+}
+
+/// Returns a status that reports the repository's master key.
+fn status_with_key(repository: &Repository<OpenStatus>) -> v1::VolumeJobStatus {
     let key = serde_json::to_vec(&repository.key()).unwrap_or_default();
     v1::VolumeJobStatus {
         secrets: Some(v1::StoreSecrets {
@@ -127,18 +146,19 @@ fn with_key(repository: &Repository<OpenStatus>) -> v1::VolumeJobStatus {
     }
 }
 
-/// Reports the result of `work` for each of the job's repositories.
+/// Runs `work` for each of the job's repositories. The result for the first one becomes the status itself, and the
+/// others are added to its `parts`.
 fn for_each_part(
     job: &v1::VolumeJob,
     control: &Control,
     work: impl Fn(&v1::VolumeJob, &Arc<Store>) -> RusticResult<v1::VolumeJobStatus>,
 ) -> Result<()> {
-    for (at, part) in crate::parts(job).iter().enumerate() {
+    for (index, part) in crate::parts(job).iter().enumerate() {
         with_store(part, control, |store| {
-            let found = work(part, store)?;
-            control.report(|status| match at {
-                0 => *status = found,
-                _ => status.parts.push(found),
+            let part_status = work(part, store)?;
+            control.report(|status| match index {
+                0 => *status = part_status,
+                _ => status.parts.push(part_status),
             });
             Ok(())
         })?;
@@ -146,12 +166,13 @@ fn for_each_part(
     Ok(())
 }
 
+/// Creates the job's repositories, or checks that the existing ones can be opened and written to. Reports their keys.
 pub(crate) fn prepare(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     for_each_part(job, control, |job, store| {
-        let (repository, credentials) = closed(job, store)?;
+        let (repository, credentials) = unopened(job, store)?;
         let repository = if exists(store)? {
             let repository = repository.open(&credentials)?;
-            store.check_writable().map_err(note_error)?;
+            store.check_writable().map_err(record_error)?;
             repository
         } else {
             // An interrupted creation leaves a key that the same password opens.
@@ -163,10 +184,11 @@ pub(crate) fn prepare(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             config.set_datapack_growfactor = Some(0);
             repository.init(&credentials, &KeyOptions::default(), &config)?
         };
-        Ok(with_key(&repository))
+        Ok(status_with_key(&repository))
     })
 }
 
+/// Reports the backups in the job's repositories, or only the one with the job's `backup_id`.
 pub(crate) fn list(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     for_each_part(job, control, |job, store| {
         if !exists(store)? {
@@ -184,15 +206,15 @@ pub(crate) fn list(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         Ok(v1::VolumeJobStatus {
             backups: intact.iter().map(describe).collect(),
             error: unreadable.unwrap_or_default(),
-            ..with_key(&repository)
+            ..status_with_key(&repository)
         })
     })
 }
 
 pub(crate) struct Snapshots {
-    /// From the oldest on.
+    /// The readable snapshots, oldest first.
     pub(crate) intact: Vec<SnapshotFile>,
-    /// Names the files that do not decrypt, if there are any. Their times are unknown.
+    /// A message about the snapshot files that cannot be decrypted, if there are any. Their times are unknown.
     pub(crate) unreadable: Option<String>,
 }
 
@@ -203,35 +225,42 @@ pub(crate) fn snapshots(repository: &Repository<OpenStatus>) -> RusticResult<Sna
         .flatten()
         .map(|(id, snapshot)| SnapshotFile { id, ..snapshot })
         .collect();
-    // A request that failed says nothing about its file.
+    // A file whose request has failed must not be reported as damaged.
     if let Some(error) = first_error() {
-        return Err(note_error(error));
+        return Err(record_error(error));
     }
     intact.sort_by_key(position);
-    intact.iter().for_each(|one| _ = ids.remove(&one.id));
-    let unreadable = ids.first().map(|first| {
-        let others = match ids.len() - 1 {
-            0 => String::new(),
-            count => format!(", and so are {count} more"),
-        };
-        format!(
-            "the backup {}/snapshots/{} is damaged{others}",
-            repository.name,
-            first.to_hex().as_str()
-        )
-    });
+    for snapshot in &intact {
+        ids.remove(&snapshot.id);
+    }
+    let unreadable = describe_unreadable(&repository.name, &ids);
     Ok(Snapshots { intact, unreadable })
 }
 
-/// A snapshot's time in nanoseconds, unless [`place_after`] had to move it.
+/// Returns a message about these damaged snapshots, or `None` if there are none.
+fn describe_unreadable(repository_name: &str, ids: &BTreeSet<SnapshotId>) -> Option<String> {
+    let first = ids.first()?;
+    let others = match ids.len() - 1 {
+        0 => String::new(),
+        count => format!(", and so are {count} more"),
+    };
+    Some(format!(
+        "the backup {repository_name}/snapshots/{} is damaged{others}",
+        first.to_hex().as_str()
+    ))
+}
+
+/// Returns the key by which snapshots are ordered. It is the time in nanoseconds, unless [`place_after`] has set it.
 fn position(snapshot: &SnapshotFile) -> i128 {
     tag(snapshot, "position")
         .and_then(|position| position.parse().ok())
         .unwrap_or(snapshot.time.timestamp().as_nanosecond())
 }
 
-/// Makes `snapshot` the latest, also if this clock is behind or an earlier one was ahead. Its time stays, because
-/// retention would otherwise see all backups after a jump in one hour.
+/// Makes `snapshot` sort after all earlier ones, even if this host's clock is behind or an earlier clock was ahead.
+///
+/// It adds a tag and leaves the time alone. If it moved the time, the retention would see all backups after a jump of
+/// the clock as being in the same hour.
 pub(crate) fn place_after(snapshot: &mut SnapshotFile, earlier: &[SnapshotFile]) {
     if let Some(last) = earlier.last().map(position)
         && last >= position(snapshot)
@@ -242,12 +271,12 @@ pub(crate) fn place_after(snapshot: &mut SnapshotFile, earlier: &[SnapshotFile])
     }
 }
 
-/// An empty prefix stands for the latest snapshot.
+/// Returns the snapshot whose id begins with `prefix`. An empty prefix stands for the latest snapshot.
 pub(crate) fn find(
     repository: &Repository<OpenStatus>,
     prefix: &str,
 ) -> RusticResult<SnapshotFile> {
-    let failed = |error: String| note_error(JobError::Other(error));
+    let failed = |error: String| record_error(JobError::Other(error));
     if prefix.is_empty() {
         return snapshots(repository)?.intact.pop().ok_or_else(|| {
             failed(format!(
@@ -275,44 +304,45 @@ pub(crate) fn find(
     }
 }
 
-/// Fails if the latest state is in doubt: it may be damaged, or be that of another cluster.
+/// Fails if it is unclear which backup of the cluster's state is the latest. That is so if a snapshot is damaged, or if
+/// the repository has the states of several clusters.
 pub(crate) fn check_latest(repository: &Repository<OpenStatus>) -> RusticResult<()> {
     let Snapshots {
         intact: snapshots,
         unreadable,
     } = snapshots(repository)?;
-    // A restored cluster writes under another owner until it replaces its original.
-    let is_of_original =
-        |one: &SnapshotFile| !tag(one, "owner").unwrap_or_default().contains(RESTORED);
-    let latest: BTreeMap<_, _> = snapshots
-        .iter()
-        .filter(|one| is_of_original(one) || snapshots.last().is_some_and(|last| last.id == one.id))
-        .map(|one| (tag(one, "owner").unwrap_or_default(), one))
-        .collect();
-    let choices: Vec<String> = latest
-        .iter()
-        .map(|(owner, one)| {
-            format!(
-                "{} for cluster {owner} at {:.0}",
-                one.id,
-                one.time.timestamp()
-            )
-        })
-        .collect();
-    let doubt = match unreadable {
+    let mut latest_by_owner = BTreeMap::new();
+    for snapshot in &snapshots {
+        let owner = tag(snapshot, "owner").unwrap_or_default();
+        // A restored cluster writes under another owner until it replaces its original. Such a backup is a candidate
+        // only if it is the latest of all.
+        let is_latest = snapshots.last().is_some_and(|last| last.id == snapshot.id);
+        if !owner.contains(RESTORED) || is_latest {
+            latest_by_owner.insert(owner, snapshot);
+        }
+    }
+    let mut choices = Vec::new();
+    for (owner, snapshot) in latest_by_owner {
+        choices.push(format!(
+            "{} for cluster {owner} at {:.0}",
+            snapshot.id,
+            snapshot.time.timestamp()
+        ));
+    }
+    let problem = match unreadable {
         _ if choices.len() > 1 => {
             "the store has the states of several clusters; choose one".to_owned()
         }
-        Some(files) if choices.is_empty() => {
-            return Err(note_error(JobError::Damaged(format!(
-                "{files}, and there is no other; use another store"
+        Some(damage) if choices.is_empty() => {
+            return Err(record_error(JobError::Damaged(format!(
+                "{damage}, and there is no other; use another store"
             ))));
         }
-        Some(files) => format!("{files}, which may be the latest; choose the latest intact one"),
+        Some(damage) => format!("{damage}, which may be the latest; choose the latest intact one"),
         None => return Ok(()),
     };
-    Err(note_error(JobError::Other(format!(
-        "{doubt} with --from: {}",
+    Err(record_error(JobError::Other(format!(
+        "{problem} with --from: {}",
         choices.join(", ")
     ))))
 }
@@ -325,11 +355,18 @@ pub(crate) fn tag<'a>(snapshot: &'a SnapshotFile, name: &str) -> Option<&'a str>
         .find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// restic separates tags with commas.
+/// Escapes a value for a tag, because restic separates tags with commas.
 pub(crate) fn escaped(value: &str) -> String {
     value.replace('%', "%25").replace(',', "%2C")
 }
 
+/// Returns the name of the volume in a tag `with=NAME`, or `None` for any other tag.
+fn volume_in_tag(tag: &str) -> Option<String> {
+    let escaped_name = tag.strip_prefix(WITH)?.strip_prefix('=')?;
+    Some(escaped_name.replace("%2C", ",").replace("%25", "%"))
+}
+
+/// Returns whether the snapshot has the input of a job instead of the files of a volume.
 pub(crate) fn is_dump(snapshot: &SnapshotFile) -> bool {
     snapshot.paths.contains(&format!("/{DUMP}"))
 }
@@ -354,15 +391,10 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> v1::StoredBackup {
         cluster: text("cluster"),
         reason: reason.into(),
         shrunk_from_bytes: size::shrunk_from(snapshot),
-        others: (snapshot.tags.iter())
-            .filter_map(|tag| {
-                Some(
-                    tag.strip_prefix(WITH)?
-                        .strip_prefix('=')?
-                        .replace("%2C", ",")
-                        .replace("%25", "%"),
-                )
-            })
+        others: snapshot
+            .tags
+            .iter()
+            .filter_map(|tag| volume_in_tag(tag))
             .collect(),
         moment: text(MOMENT),
         origin: v1::stored_backup::Origin::Unspecified.into(),

@@ -1,45 +1,57 @@
-//! Reads a backup into an empty directory. The library only fetches the blobs, because its own restore panics when a
-//! write fails.
+//! Restores a backup into an empty staging directory, or writes the dump in a backup to the data socket.
+//!
+//! The library's own restore panics when a write fails, so it is used only to read trees and blobs. [`Restorer`] walks
+//! the backup and turns it into steps. The blobs for one batch of steps are fetched while the previous batch is
+//! written. A restore succeeds only after the files have been synced to the disk.
 
 use std::{
     collections::{HashMap, HashSet, hash_map},
     fs::File,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
     thread,
 };
 
 use bytes::Bytes;
 use muster_files::{self as files, Destination, EntryChange, FileMetadata};
 use muster_proto::v1;
-use rustic_core::{DataId, RusticResult, repofile::Node};
+use rustic_core::{
+    DataId, RusticResult,
+    repofile::{MasterKey, Node},
+};
 use rustix::fs::FileType;
 
 use crate::{
     Result,
-    backup::failed,
+    backup::record_io_error,
     control::Control,
     repository::{self, DATA, DUMP, IndexedRepository, fetch, node, size},
     source::{Entry, Source},
     store::{
         Store,
         lock::{Lock, LockMode},
-        note_error,
+        record_error,
     },
 };
 
 /// Number of requests to the store at a time.
 const REQUESTS_MAX: usize = 8;
-/// Limits of the steps whose blobs are fetched together. One batch is written while the next is fetched.
+/// Maximum number of steps in a batch.
 const BATCH_STEPS_MAX: usize = 100_000;
+/// Size of the blobs at which a batch is complete. Two batches are in memory at a time.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
 enum RestoreStep {
+    /// Creates an entry, and opens it if it is a file.
     Create(PathBuf, FileMetadata),
+    /// Makes the first path a hard link to the second.
     Link(PathBuf, PathBuf),
+    /// Appends a blob to the open file.
     Append(DataId),
     /// Leaves a hole of this many bytes.
     Skip(u64),
+    /// Sets the final length and the metadata of an entry.
     Finish(PathBuf, FileMetadata),
 }
 
@@ -63,12 +75,13 @@ struct Restorer<'a> {
     /// The batch before `steps`, which is not written yet.
     fetched: FetchedBatch,
     steps: Vec<RestoreStep>,
-    /// The blobs of `steps`, and their size.
+    /// The blobs that `steps` need.
     blobs: HashSet<DataId>,
+    /// The total size of those blobs.
     bytes: u64,
-    /// The length of each blob that has only zeros. A large hole is one of them, many times.
+    /// The length of each blob that has only zeros. A large hole repeats such a blob, which is fetched only once.
     zeros: HashMap<DataId, u64>,
-    /// Zero is no limit.
+    /// The rate limit. Zero means no limit.
     bytes_per_second: u64,
     /// The first path of each file with several names. The content is part of the key, because an inode may have
     /// been used again during a live backup.
@@ -78,37 +91,34 @@ struct Restorer<'a> {
 pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     let staging = Path::new(job.staging_paths.first().map_or("", String::as_str));
     let destination = Destination::new(staging)?;
-    // Without it, there is one request for each core.
+    // The default pool would make only one request for each core at a time.
     let _ = rayon::ThreadPoolBuilder::new()
         .num_threads(REQUESTS_MAX)
         .build_global();
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
-        // A store that is full takes no lock, and can still be read.
-        let is_own = job.repository.as_ref().is_some_and(|store| store.is_own);
-        let lock = is_own
-            .then(|| Lock::acquire(store, &repository.key(), LockMode::Shared).ok())
-            .flatten();
-        let _lock = lock
-            .transpose()
-            .map_err(|conflict| note_error(conflict.into_error(store)))?;
+        let is_own_store = job.repository.as_ref().is_some_and(|store| store.is_own);
+        let _lock = if is_own_store {
+            lock_if_possible(store, &repository.key())?
+        } else {
+            None
+        };
         let snapshot = repository::find(&repository, &job.backup_id)?;
-        check_room(job, staging, size::stored(&snapshot)).map_err(failed)?;
+        check_room(job, staging, size::stored(&snapshot)).map_err(record_io_error)?;
         let repository = &repository.to_indexed()?;
-        let mut root = repository.node_from_snapshot_and_path(
-            &snapshot,
-            if repository::is_dump(&snapshot) {
-                ""
-            } else {
-                DATA
-            },
-        )?;
+        // A dump is restored as a file in the volume.
+        let root_path = if repository::is_dump(&snapshot) {
+            ""
+        } else {
+            DATA
+        };
+        let mut root = repository.node_from_snapshot_and_path(&snapshot, root_path)?;
         root.meta.mode.get_or_insert(0o755);
-        let bytes = Some(size::stored(&snapshot)).filter(|bytes| *bytes > 0);
-        control.begin(
-            bytes.unwrap_or(size::bytes(&snapshot)),
-            job.bytes_per_second,
-        );
+        let total_bytes = match size::stored(&snapshot) {
+            0 => size::bytes(&snapshot),
+            stored_bytes => stored_bytes,
+        };
+        control.begin(total_bytes, job.bytes_per_second);
         let mut restorer = Restorer {
             repository,
             store,
@@ -128,10 +138,22 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         restorer.fill(PathBuf::new(), &root)?;
         restorer.flush()?;
         restorer.writer.write(restorer.fetched)?;
-        restorer.writer.destination.sync().map_err(failed)
+        restorer.writer.destination.sync().map_err(record_io_error)
     })
 }
 
+/// Takes a shared lock, and fails if another program's lock is in the way. Returns `None` if the lock cannot be
+/// written, because a store that is full can still be read.
+fn lock_if_possible(store: &Arc<Store>, key: &MasterKey) -> RusticResult<Option<Lock>> {
+    match Lock::acquire(store, key, LockMode::Shared) {
+        Ok(Ok(lock)) => Ok(Some(lock)),
+        Ok(Err(conflict)) => Err(record_error(conflict.into_error(store))),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Fails if the disk has no room for `bytes`. If giving up the volume's present data would make enough room, the
+/// message says how to do that.
 fn check_room(job: &v1::VolumeJob, staging: &Path, bytes: u64) -> io::Result<()> {
     let directory = File::open(staging)?;
     let Err(error) = files::check_room(&directory, bytes, "choose another node") else {
@@ -140,9 +162,15 @@ fn check_room(job: &v1::VolumeJob, staging: &Path, bytes: u64) -> io::Result<()>
     let (Some(name), Some(data)) = (job.volumes.first(), job.data_paths.first()) else {
         return Err(error);
     };
-    let present =
+    let present_bytes =
         Source::open(Path::new(data), Entry::default()).and_then(|source| source.stored_bytes());
-    if files::check_room(&directory, bytes.saturating_sub(present.unwrap_or(0)), "").is_err() {
+    if files::check_room(
+        &directory,
+        bytes.saturating_sub(present_bytes.unwrap_or(0)),
+        "",
+    )
+    .is_err()
+    {
         return Err(error);
     }
     Err(io::Error::other(format!(
@@ -151,11 +179,13 @@ fn check_room(job: &v1::VolumeJob, staging: &Path, bytes: u64) -> io::Result<()>
     )))
 }
 
+/// Writes the dump in a backup to `output`. Without a `backup_id`, it fails if it is unclear which backup is the
+/// latest, as it is if the store has `later_keys`.
 pub(crate) fn dump(
     job: &v1::VolumeJob,
     control: &Control,
     mut output: File,
-    later: Option<crate::store::keys::LaterKeys>,
+    later_keys: Option<crate::store::keys::LaterKeys>,
 ) -> Result<()> {
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
@@ -163,11 +193,11 @@ pub(crate) fn dump(
             repository::check_latest(&repository)?;
         }
         let snapshot = repository::find(&repository, &job.backup_id)?;
-        if let Some(later) = later
+        if let Some(later_keys) = later_keys
             && job.backup_id.is_empty()
         {
-            return Err(note_error(crate::JobError::Other(format!(
-                "{later}, or restore the state of {:.0} with `--from {}`",
+            return Err(record_error(crate::JobError::Other(format!(
+                "{later_keys}, or restore the state of {:.0} with `--from {}`",
                 snapshot.time.timestamp(),
                 snapshot.id
             ))));
@@ -182,10 +212,11 @@ pub(crate) fn dump(
 }
 
 impl Restorer<'_> {
-    /// Adds the content and the metadata of an entry that exists.
+    /// Adds the steps for the content and the metadata of an entry that has been created. For a directory, that
+    /// includes all entries below it.
     fn fill(&mut self, path: PathBuf, stored: &Node) -> RusticResult<()> {
         if path.components().count() > files::DEPTH_MAX {
-            return Err(failed(io::Error::other(
+            return Err(record_io_error(io::Error::other(
                 "the backup has too many levels of directories; restore it with restic",
             )));
         }
@@ -193,20 +224,20 @@ impl Restorer<'_> {
             let hole = self.zeros.get(blob).copied();
             self.push(hole.map_or(RestoreStep::Append(*blob), RestoreStep::Skip))?;
         }
-        for child in stored
-            .subtree
-            .map(|id| self.repository.get_tree(&id))
-            .transpose()?
-            .unwrap_or_default()
-            .nodes
-        {
+        let children = match stored.subtree {
+            Some(tree) => self.repository.get_tree(&tree)?.nodes,
+            None => Vec::new(),
+        };
+        for child in children {
             let path = path.join(child.name());
             if child.meta.links > 1 && !child.is_dir() {
                 match self
                     .first_names
                     .entry((child.meta.inode, child.content.clone()))
                 {
-                    hash_map::Entry::Vacant(first) => _ = first.insert(path.clone()),
+                    hash_map::Entry::Vacant(first) => {
+                        first.insert(path.clone());
+                    }
                     hash_map::Entry::Occupied(first) => {
                         let link = RestoreStep::Link(path, first.get().clone());
                         self.push(link)?;
@@ -220,6 +251,7 @@ impl Restorer<'_> {
         self.push(RestoreStep::Finish(path, node::metadata(stored)))
     }
 
+    /// Adds a step to the batch, and flushes the batch when it is full.
     fn push(&mut self, step: RestoreStep) -> RusticResult<()> {
         if let RestoreStep::Append(blob) = &step
             && self.blobs.insert(*blob)
@@ -227,7 +259,7 @@ impl Restorer<'_> {
             self.bytes += u64::from(self.repository.get_index_entry(blob)?.data_length());
         }
         self.steps.push(step);
-        // A batch arrives at full speed, so with a limit of the rate it has the bytes of one second.
+        // A batch is fetched at full speed. With a rate limit, it therefore has only the bytes of one second.
         let bytes_max = match self.bytes_per_second {
             0 => BATCH_BYTES_MAX,
             rate => rate.min(BATCH_BYTES_MAX),
@@ -239,8 +271,10 @@ impl Restorer<'_> {
         }
     }
 
+    /// Fetches the blobs of the current batch, and meanwhile writes the previous batch. The current batch is then left
+    /// in `fetched`, and is not written yet.
     fn flush(&mut self) -> RusticResult<()> {
-        // The limit of the rate does not count the bytes of gaps.
+        // With a rate limit, no gaps between blobs are read, because the limit would not count their bytes.
         let gap_max = if self.bytes_per_second == 0 {
             fetch::GAP_MAX
         } else {
@@ -285,7 +319,7 @@ impl StepWriter<'_> {
                 | RestoreStep::Skip(_)
                 | RestoreStep::Finish(..) => &[],
             };
-            self.carry_out(&step, blob).map_err(failed)?;
+            self.carry_out(&step, blob).map_err(record_io_error)?;
             self.control.count(blob.len());
         }
         Ok(())

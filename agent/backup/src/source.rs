@@ -1,4 +1,8 @@
-//! Copies a directory in passes while tasks write to it. Each pass sends the changes since the last one.
+//! Copies a directory in passes while tasks write to it. Each pass sends the changes since the previous one to a
+//! [`Mirror`], which is the other node of a move or the staging directory of a backup.
+//!
+//! The last pass runs while the tasks are frozen or stopped. It makes the mirror equal to the directory, and fails if
+//! it finds a change that was made after it began. No pass writes to the directory or follows a symbolic link in it.
 //!
 //! Size and times alone miss changes: a second write through `mmap` changes no time until the page has been written
 //! back, and the clock of a file system is coarse. So a pass begins with `syncfs`, and a file is *settled* only if
@@ -26,40 +30,45 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use crate::control::Control;
 
 pub(crate) const BLOCK_BYTES: usize = 128 << 10;
+/// Minimum time between a file's `ctime` and the start of a pass for the file to be settled.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of passes while tasks run. They stop earlier once the changes are few, or do not get fewer.
+/// Maximum number of passes while the tasks run. There are fewer if little is left to read, or if that does not shrink.
 const PASSES_MAX: usize = 4;
-const FEW_BYTES: u64 = 32 << 20;
+/// Amount of data that is small enough to be left to the last pass.
+const CONVERGED_BYTES_MAX: u64 = 32 << 20;
 
 /// Receives the changes of a pass. `write` and `punch` refer to the file of the last `open`.
 pub(crate) trait Mirror {
-    /// Otherwise each name of a file is a file of its own.
+    /// Whether the mirror preserves hard links. If not, each name of a file is copied as a separate file.
     const KEEPS_LINKS: bool;
 
+    /// Fails if the mirror has no room to grow by this many bytes.
     fn reserve(&mut self, bytes: u64) -> io::Result<()>;
-    /// Returns whether the mirror needs the changed blocks.
+    /// Begins to update the content of a file. Returns whether the mirror needs the changed blocks.
     fn open(&mut self, path: &Path, entry: &Entry, content: &File) -> io::Result<bool>;
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Turns a range of the file into a hole.
     fn punch(&mut self, offset: u64, length: usize) -> io::Result<()>;
     fn change(&mut self, path: &Path, change: EntryChange<'_>) -> io::Result<()>;
 }
 
-/// A file as the mirror has it.
+/// A file or a directory, in the state that the mirror has.
 #[derive(Debug, Default)]
 pub(crate) struct Entry {
     pub(crate) name: OsString,
-    /// Identifies the mirror's file. Zero if the mirror has none.
+    /// Identifies the mirror's copy. It is zero if the mirror has none, as for a file from the previous backup.
     pub(crate) id: u64,
-    /// It is a further name of the file `id`.
+    /// True if the entry is a further hard link to the file `id`. Its other fields are then not set.
     pub(crate) is_link: bool,
     pub(crate) metadata: FileMetadata,
     pub(crate) inode: u64,
     pub(crate) links: u64,
     pub(crate) ctime: FileTime,
+    /// True if any later change is certain to change the `ctime`.
     pub(crate) is_settled: bool,
     /// Offset and hash of each block with data, in order.
     pub(crate) blocks: Vec<(u64, [u8; 16])>,
-    /// In order of name.
+    /// The entries of a directory, ordered by name.
     pub(crate) children: Vec<Entry>,
 }
 
@@ -70,31 +79,33 @@ struct PendingBytes {
     growth: u64,
 }
 
+/// A directory that is copied, with what its mirror has so far.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(crate) root: File,
     pub(crate) tree: Entry,
-    /// Set if the volume is this one file of `root`.
-    only: Option<OsString>,
+    /// If the volume is a single file, this is its name, and `root` is the directory that contains it.
+    single_file: Option<OsString>,
     last_id: u64,
-    /// Keeps a task's clients from choosing blocks with equal hashes.
+    /// The random seed of the hashes. It keeps a task's clients from choosing blocks with equal hashes.
     seed: u64,
 }
 
 struct Pass<'a, M> {
     mirror: &'a mut M,
     control: &'a Control,
-    only: Option<&'a OsStr>,
+    single_file: Option<&'a OsStr>,
     last_id: &'a mut u64,
     seed: u64,
     began: FileTime,
-    /// `None` in the last pass, in which nothing may change.
+    /// Files with an earlier `ctime` are settled. It is `None` in the last pass, during which nothing may change.
     settled_before: Option<FileTime>,
     /// Id and first path of each file with several names, by device and inode.
     first_names: HashMap<(u64, u64), (u64, PathBuf)>,
     buffer: Vec<u8>,
 }
 
+/// Returns the present time minus `span`.
 pub(crate) fn now_minus(span: Duration) -> FileTime {
     let since = SystemTime::UNIX_EPOCH
         .elapsed()
@@ -110,8 +121,8 @@ fn ctime(stat: &Metadata) -> FileTime {
     files::time(stat.ctime(), stat.ctime_nsec())
 }
 
-/// Returns `None` for a file that has vanished.
-pub(crate) fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Turns the error for a file that has vanished into `None`.
+pub(crate) fn unless_vanished<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(None)
@@ -120,7 +131,13 @@ pub(crate) fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn listing(directory: &File, path: &Path, only: Option<&OsStr>) -> io::Result<Vec<fs::DirEntry>> {
+/// Returns the entries of a directory at `path` in the volume. At the root it skips Muster's own entries, or returns
+/// only the single file.
+fn list_directory(
+    directory: &File,
+    path: &Path,
+    single_file: Option<&OsStr>,
+) -> io::Result<Vec<fs::DirEntry>> {
     if path.components().count() >= files::DEPTH_MAX {
         return Err(io::Error::other(format!(
             "the volume has more than {} levels of directories; remove some",
@@ -128,67 +145,89 @@ fn listing(directory: &File, path: &Path, only: Option<&OsStr>) -> io::Result<Ve
         )));
     }
     let entries = fs::read_dir(files::path_of(directory)).and_then(Iterator::collect);
-    let mut entries: Vec<fs::DirEntry> = present(entries).map_err(at(path))?.unwrap_or_default();
+    let mut entries: Vec<fs::DirEntry> = unless_vanished(entries)
+        .map_err(at(path))?
+        .unwrap_or_default();
     if path.as_os_str().is_empty() {
-        let is_set_aside = |name: &OsStr| {
-            SET_ASIDE
-                .iter()
-                .any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
-        };
-        entries.retain(|entry| {
-            only.map_or_else(
-                || !is_set_aside(&entry.file_name()),
-                |only| entry.file_name() == only,
-            )
-        });
+        match single_file {
+            Some(name) => entries.retain(|entry| entry.file_name() == name),
+            None => entries.retain(|entry| !is_set_aside(&entry.file_name())),
+        }
     }
     Ok(entries)
 }
 
+fn is_set_aside(name: &OsStr) -> bool {
+    SET_ASIDE
+        .iter()
+        .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+}
+
 impl Entry {
+    /// Returns whether the file is known to be the same as when this entry was made.
     fn is_unchanged(&self, stat: &Metadata) -> bool {
         self.is_settled
-            && (self.inode, self.ctime, self.metadata.mode)
-                == (stat.ino(), ctime(stat), stat.mode())
+            && self.inode == stat.ino()
+            && self.ctime == ctime(stat)
+            && self.metadata.mode == stat.mode()
             && (!stat.is_file() || self.metadata.size == stat.len())
+    }
+
+    /// Returns whether this entry can be updated to the file, so the mirror need not remove it and create it again. The
+    /// file must not be a further link to one that this pass has already seen.
+    fn can_become(&self, stat: &Metadata) -> bool {
+        if self.is_link || self.metadata.kind() != FileType::from_raw_mode(stat.mode()) {
+            return false;
+        }
+        let has_copy_of_same_file = stat.is_file() && self.id != 0 && self.inode == stat.ino();
+        stat.is_dir() || has_copy_of_same_file || self.is_unchanged(stat)
+    }
+
+    fn child(&self, name: &OsStr) -> Option<&Self> {
+        let index = self
+            .children
+            .binary_search_by(|child| child.name.as_os_str().cmp(name))
+            .ok()?;
+        self.children.get(index)
     }
 }
 
 impl Source {
-    /// `tree` has the files that the mirror needs only if they have changed.
+    /// Opens a directory or a single file. The mirror gets the files in `tree` only if they have changed.
     pub(crate) fn open(path: &Path, tree: Entry) -> io::Result<Self> {
-        let file = path
-            .parent()
-            .zip(path.file_name())
-            .filter(|_| path.is_file());
+        let (root, single_file) = match (path.parent(), path.file_name()) {
+            (Some(parent), Some(name)) if path.is_file() => (parent, Some(name.to_owned())),
+            (_, _) => (path, None),
+        };
         Ok(Self {
-            root: File::open(file.map_or(path, |(parent, _)| parent))?,
+            root: File::open(root)?,
             tree,
-            only: file.map(|(_, name)| name.to_owned()),
+            single_file,
             last_id: 0,
             seed: rand::random(),
         })
     }
 
-    fn pending(&self, known: Option<&Entry>, keeps_links: bool) -> io::Result<PendingBytes> {
+    /// Estimates the next pass for a mirror that has these entries.
+    fn pending(&self, mirrored: Option<&Entry>, keeps_links: bool) -> io::Result<PendingBytes> {
         let mut pending = PendingBytes::default();
         measure(
             &self.root,
             Path::new(""),
-            self.only.as_deref(),
-            known,
+            self.single_file.as_deref(),
+            mirrored,
             keeps_links,
             &mut pending,
         )?;
         Ok(pending)
     }
 
-    /// Returns the room that the next pass takes in the mirror.
+    /// Returns the disk space that the next pass takes in the mirror.
     pub(crate) fn growth<M: Mirror>(&self) -> io::Result<u64> {
         Ok(self.pending(Some(&self.tree), M::KEEPS_LINKS)?.growth)
     }
 
-    /// Returns the room that the content of all files takes.
+    /// Returns the disk space that the content of all files takes.
     pub(crate) fn stored_bytes(&self) -> io::Result<u64> {
         Ok(self.pending(None, true)?.read)
     }
@@ -200,20 +239,23 @@ impl Source {
         control: &Control,
         bytes_per_second: u64,
     ) -> io::Result<()> {
-        let mut before = u64::MAX;
-        for number in 0..PASSES_MAX {
+        let mut previous_bytes = u64::MAX;
+        for passes_done in 0..PASSES_MAX {
             let pending = self.pending(Some(&self.tree), M::KEEPS_LINKS)?;
             mirror.reserve(pending.growth)?;
-            if number > 0 && pending.read <= FEW_BYTES || number > 1 && pending.read >= before {
+            let is_small_enough = passes_done > 0 && pending.read <= CONVERGED_BYTES_MAX;
+            let has_stopped_shrinking = passes_done > 1 && pending.read >= previous_bytes;
+            if is_small_enough || has_stopped_shrinking {
                 break;
             }
-            before = pending.read;
+            previous_bytes = pending.read;
             control.begin(pending.read, bytes_per_second);
             self.pass(mirror, control)?;
         }
         Ok(())
     }
 
+    /// Makes one pass while the tasks may write.
     pub(crate) fn pass(&mut self, mirror: &mut impl Mirror, control: &Control) -> io::Result<()> {
         let settled_before = now_minus(SETTLED_AFTER);
         rustix::fs::syncfs(&self.root)?;
@@ -239,7 +281,7 @@ impl Source {
         let mut pass = Pass {
             mirror,
             control,
-            only: self.only.as_deref(),
+            single_file: self.single_file.as_deref(),
             last_id: &mut self.last_id,
             seed: self.seed,
             began: now_minus(Duration::ZERO),
@@ -248,7 +290,7 @@ impl Source {
             buffer: vec![0; BLOCK_BYTES],
         };
         let root = Path::new("");
-        if self.only.is_none() {
+        if self.single_file.is_none() {
             return pass.update(
                 &self.root,
                 &self.root.metadata()?,
@@ -267,39 +309,34 @@ impl Source {
     }
 }
 
+/// Adds what a pass would read below this directory to `pending`. `mirrored` is the mirror's entry for the directory.
 fn measure(
     directory: &File,
     path: &Path,
-    only: Option<&OsStr>,
-    known: Option<&Entry>,
+    single_file: Option<&OsStr>,
+    mirrored: Option<&Entry>,
     keeps_links: bool,
     pending: &mut PendingBytes,
 ) -> io::Result<()> {
-    for found in listing(directory, path, only)? {
-        let name = found.file_name();
+    for listed in list_directory(directory, path, single_file)? {
+        let name = listed.file_name();
         let path = path.join(&name);
-        let Some(stat) = present(found.metadata()).map_err(at(&path))? else {
+        let Some(stat) = unless_vanished(listed.metadata()).map_err(at(&path))? else {
             continue;
         };
-        let known = known.and_then(|known| {
-            known.children.get(
-                known
-                    .children
-                    .binary_search_by(|one| one.name.cmp(&name))
-                    .ok()?,
-            )
-        });
+        let mirrored = mirrored.and_then(|mirrored| mirrored.child(&name));
         if stat.is_dir() {
-            if let Some(below) = present(files::handle(directory, &name)).map_err(at(&path))?
-                && below.metadata()?.is_dir()
+            if let Some(subdirectory) =
+                unless_vanished(files::handle(directory, &name)).map_err(at(&path))?
+                && subdirectory.metadata()?.is_dir()
             {
-                measure(&below, &path, None, known, keeps_links, pending)?;
+                measure(&subdirectory, &path, None, mirrored, keeps_links, pending)?;
             }
         } else if stat.is_file()
-            && known.is_none_or(|known| !known.is_link && !known.is_unchanged(&stat))
+            && mirrored.is_none_or(|mirrored| !mirrored.is_link && !mirrored.is_unchanged(&stat))
         {
             let names = if keeps_links { stat.nlink().max(1) } else { 1 };
-            let copied = known.map_or(0, |known| known.blocks.len() * BLOCK_BYTES) as u64;
+            let copied = mirrored.map_or(0, |mirrored| mirrored.blocks.len() * BLOCK_BYTES) as u64;
             pending.read += stat.len().min(stat.blocks() * 512) / names;
             pending.growth += (stat.blocks() * 512).saturating_sub(copied) / names;
         }
@@ -308,87 +345,89 @@ fn measure(
 }
 
 impl<M: Mirror> Pass<'_, M> {
-    /// Returns whether an entry of the directory was created or removed.
+    /// Updates `entries` to what the directory has now. Returns whether an entry was created or removed.
     fn children(
         &mut self,
         directory: &File,
         path: &Path,
         entries: &mut Vec<Entry>,
     ) -> io::Result<bool> {
-        let mut listed = listing(directory, path, self.only)?;
-        listed.sort_by_cached_key(fs::DirEntry::file_name);
-        let mut known = std::mem::replace(entries, Vec::with_capacity(listed.len()))
+        let mut listing = list_directory(directory, path, self.single_file)?;
+        listing.sort_by_cached_key(fs::DirEntry::file_name);
+        // Both lists are ordered by name, and are walked side by side.
+        let mut mirrored = std::mem::replace(entries, Vec::with_capacity(listing.len()))
             .into_iter()
             .peekable();
         let mut has_changed = false;
-        for found in listed.iter().map(Some).chain([None]) {
-            let name = found.map(fs::DirEntry::file_name);
-            while let Some(gone) =
-                known.next_if(|one| name.as_ref().is_none_or(|name| one.name < *name))
-            {
+        for listed in &listing {
+            let name = listed.file_name();
+            while let Some(removed) = mirrored.next_if(|entry| entry.name < name) {
                 self.mirror
-                    .change(&path.join(gone.name), EntryChange::Remove)?;
+                    .change(&path.join(removed.name), EntryChange::Remove)?;
                 has_changed = true;
             }
-            let Some((found, name)) = found.zip(name) else {
-                break;
-            };
-            let before = known.next_if(|one| one.name == name);
+            let previous = mirrored.next_if(|entry| entry.name == name);
             let path = path.join(&name);
-            let id = before.as_ref().map(|before| before.id);
-            let after = self
-                .child(directory, found, &path, before)
+            let previous_id = previous.as_ref().map(|entry| entry.id);
+            let updated = self
+                .child(directory, listed, &path, previous)
                 .map_err(at(&path))?;
-            has_changed |= id != after.as_ref().map(|after| after.id);
-            entries.extend(after.map(|after| Entry { name, ..after }));
+            has_changed |= previous_id != updated.as_ref().map(|entry| entry.id);
+            if let Some(entry) = updated {
+                entries.push(Entry { name, ..entry });
+            }
+        }
+        for removed in mirrored {
+            self.mirror
+                .change(&path.join(removed.name), EntryChange::Remove)?;
+            has_changed = true;
         }
         Ok(has_changed)
     }
 
+    /// Updates one entry of a directory in the mirror. `previous` is what the mirror has under this name. Returns the
+    /// new entry, or `None` if the file has vanished.
     fn child(
         &mut self,
         directory: &File,
-        found: &fs::DirEntry,
+        listed: &fs::DirEntry,
         path: &Path,
-        mut before: Option<Entry>,
+        mut previous: Option<Entry>,
     ) -> io::Result<Option<Entry>> {
-        let has_names = |stat: &Metadata| M::KEEPS_LINKS && !stat.is_dir() && stat.nlink() > 1;
-        if let Some(known) = &before
-            && present(found.metadata())?.is_some_and(|stat| {
-                !stat.is_dir() && !has_names(&stat) && known.is_unchanged(&stat)
-            })
+        let has_hard_links = |stat: &Metadata| M::KEEPS_LINKS && !stat.is_dir() && stat.nlink() > 1;
+        // Most files are unchanged, and need not be opened.
+        if let Some(entry) = &previous
+            && let Some(stat) = unless_vanished(listed.metadata())?
+            && !stat.is_dir()
+            && !has_hard_links(&stat)
+            && entry.is_unchanged(&stat)
         {
-            return Ok(before);
+            return Ok(previous);
         }
-        let Some(handle) = present(files::handle(directory, &found.file_name()))? else {
-            return before
-                .map_or(Ok(()), |_| self.mirror.change(path, EntryChange::Remove))
-                .map(|()| None);
+        let Some(handle) = unless_vanished(files::handle(directory, &listed.file_name()))? else {
+            if previous.is_some() {
+                self.mirror.change(path, EntryChange::Remove)?;
+            }
+            return Ok(None);
         };
         let stat = handle.metadata()?;
-        let first = self
-            .first_names
-            .get(&(stat.dev(), stat.ino()))
-            .filter(|_| has_names(&stat));
-        let is_same = |known: &Entry| match first {
-            Some((id, _)) => known.is_link && known.id == *id,
-            None if known.is_link
-                || known.metadata.kind() != FileType::from_raw_mode(stat.mode()) =>
-            {
-                false
-            }
-            None => {
-                stat.is_dir()
-                    || stat.is_file() && known.id != 0 && known.inode == stat.ino()
-                    || known.is_unchanged(&stat)
-            }
+        let inode = (stat.dev(), stat.ino());
+        let first_name = if has_hard_links(&stat) {
+            self.first_names.get(&inode)
+        } else {
+            None
         };
-        if before.take_if(|known| !is_same(known)).is_some() {
+        let is_reusable = |entry: &Entry| match first_name {
+            Some((id, _)) => entry.is_link && entry.id == *id,
+            None => entry.can_become(&stat),
+        };
+        if previous.as_ref().is_some_and(|entry| !is_reusable(entry)) {
+            previous = None;
             self.mirror.change(path, EntryChange::Remove)?;
         }
-        if let Some((id, first)) = first {
-            if before.is_none() {
-                self.mirror.change(path, EntryChange::Link(first))?;
+        if let Some((id, first_path)) = first_name {
+            if previous.is_none() {
+                self.mirror.change(path, EntryChange::Link(first_path))?;
             }
             return Ok(Some(Entry {
                 id: *id,
@@ -396,20 +435,20 @@ impl<M: Mirror> Pass<'_, M> {
                 ..Entry::default()
             }));
         }
-        let is_new = before.is_none();
+        let is_new = previous.is_none();
         *self.last_id += 1;
-        let mut entry = before.unwrap_or_else(|| Entry {
+        let mut entry = previous.unwrap_or_else(|| Entry {
             id: *self.last_id,
             ..Entry::default()
         });
-        if has_names(&stat) {
-            self.first_names
-                .insert((stat.dev(), stat.ino()), (entry.id, path.to_owned()));
+        if has_hard_links(&stat) {
+            self.first_names.insert(inode, (entry.id, path.to_owned()));
         }
         self.update(&handle, &stat, path, &mut entry, is_new)?;
         Ok(Some(entry))
     }
 
+    /// Brings the entry and the mirror up to date with a file or a directory. `is_new` is true if the mirror lacks it.
     fn update(
         &mut self,
         handle: &File,
@@ -424,9 +463,7 @@ impl<M: Mirror> Pass<'_, M> {
             entry.inode = stat.ino();
             entry.links = stat.nlink();
             entry.ctime = ctime(stat);
-            entry.is_settled = self
-                .settled_before
-                .is_some_and(|before| entry.ctime < before);
+            entry.is_settled = self.settled_before.is_some_and(|limit| entry.ctime < limit);
         }
         if is_new {
             self.mirror
@@ -443,9 +480,10 @@ impl<M: Mirror> Pass<'_, M> {
         if !has_changed {
             return Ok(());
         }
-        // A time in the future comes from a clock that was set back.
-        if self.settled_before.is_none() {
+        let is_last_pass = self.settled_before.is_none();
+        if is_last_pass {
             let changed_at = ctime(&handle.metadata()?);
+            // A time in the future is no new change. It comes from a clock that was set back.
             if self.began < changed_at && changed_at <= now_minus(Duration::ZERO) {
                 return Err(io::Error::other(format!(
                     "{:?} has changed while the volume's tasks were frozen or stopped; stop \
@@ -458,33 +496,37 @@ impl<M: Mirror> Pass<'_, M> {
             .change(path, EntryChange::SetMetadata(&entry.metadata))
     }
 
+    /// Sends the blocks of a file whose hashes differ from those in the entry, and punches holes where the file no
+    /// longer has data. Holes are not read.
     fn blocks(&mut self, file: &File, entry: &mut Entry) -> io::Result<()> {
         let size = entry.metadata.size;
         let block = BLOCK_BYTES as u64;
         let length_at =
             |offset: u64| usize::try_from((size - offset).min(block)).unwrap_or(BLOCK_BYTES);
-        let find = |from| match seek(file, from) {
+        let seek_to = |from| match seek(file, from) {
             Err(Errno::NXIO) => Ok(u64::MAX),
-            found => found,
+            result => result,
         };
-        let mut known = std::mem::take(&mut entry.blocks)
+        let mut mirrored = std::mem::take(&mut entry.blocks)
             .into_iter()
             .filter(|(offset, _)| *offset < size)
             .peekable();
-        // The range of data that the file system has reported last.
         let mut offset = 0;
+        // The range of data that the file system has reported last.
         let mut extent = 0..0;
         while offset < size {
             if extent.end <= offset {
-                let start = find(SeekFrom::Data(offset))?;
+                let start = seek_to(SeekFrom::Data(offset))?;
                 if start >= size {
                     break;
                 }
                 offset = start - start % block;
-                extent = start..find(SeekFrom::Hole(start))?;
+                extent = start..seek_to(SeekFrom::Hole(start))?;
             }
-            while let Some((gone, _)) = known.next_if(|(other, _)| *other < offset) {
-                self.mirror.punch(gone, BLOCK_BYTES)?;
+            while let Some((stale_offset, _)) =
+                mirrored.next_if(|(block_offset, _)| *block_offset < offset)
+            {
+                self.mirror.punch(stale_offset, BLOCK_BYTES)?;
             }
             let bytes = &mut self.buffer[..length_at(offset)];
             match file.read_exact_at(bytes, offset) {
@@ -493,8 +535,8 @@ impl<M: Mirror> Pass<'_, M> {
                 result => result?,
             }
             let hash = xxh3_128_with_seed(bytes, self.seed).to_ne_bytes();
-            let before = known.next_if(|(other, _)| *other == offset);
-            if before != Some((offset, hash)) {
+            let previous = mirrored.next_if(|(block_offset, _)| *block_offset == offset);
+            if previous != Some((offset, hash)) {
                 if extent.start <= offset && offset + bytes.len() as u64 <= extent.end {
                     self.mirror.write(offset, bytes)?;
                 } else {
@@ -509,6 +551,8 @@ impl<M: Mirror> Pass<'_, M> {
             offset += block;
         }
         entry.blocks.shrink_to_fit();
-        known.try_for_each(|(gone, _)| self.mirror.punch(gone, length_at(gone)))
+        mirrored.try_for_each(|(stale_offset, _)| {
+            self.mirror.punch(stale_offset, length_at(stale_offset))
+        })
     }
 }

@@ -1,7 +1,11 @@
-//! The files of a repository in restic's layout, in a directory or at S3.
+//! The files of a repository in restic's layout, in a directory or at an S3 server.
 //!
-//! `rustic_core` skips what it cannot read or write, logs a warning, and saves the snapshot all the same. So the
-//! first error or warning of the process is kept, and no snapshot is written after it.
+//! [`Store`] is the backend through which the library, `rustic_core`, reads and writes. That library skips what it
+//! cannot read or write, logs a warning, and saves the snapshot all the same. This module therefore records the first
+//! error and the first such warning of the process. The library can write nothing after either, and can remove nothing
+//! after an error.
+//!
+//! An index or a snapshot is written only while this process's [locks](lock) are still valid.
 
 mod directory;
 pub(crate) mod keys;
@@ -30,12 +34,13 @@ use crate::{JobError, Result};
 /// Memory for packs of trees. It holds the trees of about 500,000 files.
 const TREE_CACHE_BYTES: usize = 32 << 20;
 
-/// Time for which a job repeats a request to a busy server. An operation has 30 minutes for its first step. The other
-/// jobs serve a call, which has 90 s.
-const PATIENCE_OF_OPERATION: Duration = Duration::from_mins(15);
-const PATIENCE_OF_CALL: Duration = Duration::from_secs(40);
-/// For `backup-store add`, where a mistake is more likely than an outage.
-const PATIENCE_OF_SETUP: Duration = Duration::from_secs(4);
+/// Time for which the job of an operation retries a request to a busy server. An operation has 30 minutes for its first
+/// step.
+const OPERATION_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
+/// Time for which a job retries if it serves a call from a client. Such a call has 90 s.
+const CALL_RETRY_TIMEOUT: Duration = Duration::from_secs(40);
+/// Time for which `muster backup-store add` retries. A mistake is more likely there than an outage.
+const SETUP_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 static FIRST_ERROR: Mutex<Option<JobError>> = Mutex::new(None);
 static FIRST_WARNING: Mutex<Option<String>> = Mutex::new(None);
@@ -44,12 +49,14 @@ pub(crate) fn first_error() -> Option<JobError> {
     FIRST_ERROR.locked().clone()
 }
 
-/// Keeps the error, and returns one for the library.
-pub(crate) fn note_error(error: JobError) -> Box<RusticError> {
+/// Records the error if it is the first of this process. Returns a placeholder for the library, which
+/// [`Store::explain`] later replaces with the first error.
+pub(crate) fn record_error(error: JobError) -> Box<RusticError> {
     FIRST_ERROR.locked().get_or_insert(error);
     RusticError::new(ErrorKind::Backend, "see the first error")
 }
 
+/// A logger that records the first warning of the library's archiver.
 struct WarningCollector;
 
 impl log::Log for WarningCollector {
@@ -69,7 +76,7 @@ impl log::Log for WarningCollector {
     fn flush(&self) {}
 }
 
-/// Paths are relative to the store.
+/// The storage below a store, which is a directory or a bucket. Paths are relative to the store.
 trait Objects: Send + Sync + 'static {
     /// Returns the last part of the path and the size of each object below a directory.
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>>;
@@ -82,6 +89,7 @@ trait Objects: Send + Sync + 'static {
     fn remove(&self, path: &str) -> Result<()>;
 }
 
+/// One repository in a backup store.
 pub(crate) struct Store {
     objects: Box<dyn Objects>,
     /// Directory of the repository.
@@ -89,7 +97,8 @@ pub(crate) struct Store {
     location: StoreLocation,
     /// The packs that this process has written since it last began to write an index.
     unindexed: Mutex<Vec<Id>>,
-    /// A backup reads the tree of each directory three times, and a request for each would take most of its time.
+    /// A cache of the packs with trees. A backup reads the tree of each directory three times, and would spend most of
+    /// its time on these requests.
     tree_packs: Mutex<HashMap<Id, Bytes>>,
     /// What [`Store::with_part`] has read, by pack and offset.
     parts: Mutex<HashMap<(Id, u32), Bytes>>,
@@ -112,17 +121,17 @@ impl Store {
                 prefix,
             } => {
                 let credentials = repository.secrets.clone().unwrap_or_default().credentials;
-                let patience = match job.action() {
-                    _ if !job.id.is_empty() => PATIENCE_OF_OPERATION,
-                    Action::Prepare => PATIENCE_OF_SETUP,
-                    _ => PATIENCE_OF_CALL,
+                let retry_timeout = match job.action() {
+                    _ if !job.id.is_empty() => OPERATION_RETRY_TIMEOUT,
+                    Action::Prepare => SETUP_RETRY_TIMEOUT,
+                    _ => CALL_RETRY_TIMEOUT,
                 };
                 Box::new(s3::Bucket::new(
                     endpoint,
                     bucket,
                     prefix,
                     &credentials,
-                    patience,
+                    retry_timeout,
                 )?)
             }
         };
@@ -146,7 +155,8 @@ impl Store {
         Ok(config.is_some())
     }
 
-    /// An empty mount point must not become a second store. An incomplete copy may have only this repository.
+    /// Fails unless the store has the repository of the cluster's state, or at least this repository, as an incomplete
+    /// copy may. This keeps an empty mount point from becoming a second store.
     pub(crate) fn check_present(&self) -> Result<()> {
         if self.has_repository(STATE_REPOSITORY)? || self.has_repository(&self.path)? {
             return Ok(());
@@ -159,12 +169,12 @@ impl Store {
                 self.location.for_restic("")
             )));
         }
-        let next = match self.location {
+        let next_step = match self.location {
             StoreLocation::Directory(_) => "mount the store's directory on every node",
             StoreLocation::S3 { .. } => "check the URL",
         };
         Err(JobError::Other(format!(
-            "there is no backup store at {}; {next}, or begin a new one there with \
+            "there is no backup store at {}; {next_step}, or begin a new one there with \
              `muster backup-store update`",
             self.location.for_restic("")
         )))
@@ -177,15 +187,21 @@ impl Store {
         )
     }
 
-    /// Frees the room that a failed job has taken for nothing. No write follows an error.
+    /// Removes the packs that a failed job has written and that no index names. This is safe because no index is
+    /// written after an error.
     pub(crate) fn remove_unindexed(&self) {
-        let _ = self
-            .unindexed
-            .locked()
-            .drain(..)
-            .try_for_each(|id| self.objects.remove(&self.path_of(FileType::Pack, &id)));
+        for id in self.unindexed.locked().drain(..) {
+            if self
+                .objects
+                .remove(&self.path_of(FileType::Pack, &id))
+                .is_err()
+            {
+                break;
+            }
+        }
     }
 
+    /// Returns whether the store is a directory on a disk of this host.
     pub(crate) fn is_local(&self) -> bool {
         matches!(&self.location, StoreLocation::Directory(path) if directory::is_local(path))
     }
@@ -198,7 +214,7 @@ impl Store {
         ))
     }
 
-    /// Returns the cause of an error of the library.
+    /// Returns the cause of an error of the library: the first recorded error, a wrong password, or else damage.
     pub(crate) fn explain(&self, error: &RusticError) -> JobError {
         if let Some(error) = first_error() {
             return error;
@@ -251,6 +267,7 @@ impl Store {
         result
     }
 
+    /// Returns a range of a pack, if a running call of [`Self::with_part`] has read it.
     fn in_part(&self, pack: &Id, offset: u32, length: u32) -> Option<Bytes> {
         let parts = self.parts.locked();
         let mut of_pack = parts.iter().filter(|((id, _), _)| id == pack);
@@ -261,7 +278,8 @@ impl Store {
         })
     }
 
-    /// Returns `None` if the cache is full without this pack.
+    /// Returns a pack with trees from the cache, and reads it first if necessary. Returns `None` if the cache is full
+    /// and lacks this pack.
     fn tree_pack(&self, id: &Id) -> RusticResult<Option<Bytes>> {
         let mut packs = self.tree_packs.locked();
         if !packs.contains_key(id)
@@ -275,9 +293,9 @@ impl Store {
     fn read(&self, kind: FileType, id: &Id, range: Option<Range<u64>>) -> RusticResult<Bytes> {
         let path = self.path_of(kind, id);
         let length = range.as_ref().map(|range| range.end - range.start);
-        let bytes = self.objects.read(&path, range).map_err(note_error)?;
+        let bytes = self.objects.read(&path, range).map_err(record_error)?;
         let bytes = bytes.filter(|bytes| length.is_none_or(|length| length == bytes.len() as u64));
-        bytes.ok_or_else(|| note_error(self.damaged(&format!("{path} is missing or too short"))))
+        bytes.ok_or_else(|| record_error(self.damaged(&format!("{path} is missing or too short"))))
     }
 }
 
@@ -292,15 +310,16 @@ impl ReadBackend for Store {
             let config = self
                 .objects
                 .read(&self.path_of(kind, &Id::default()), None)
-                .map_err(note_error)?;
-            return Ok(config
-                .map(|config| (Id::default(), size(config.len() as u64)))
-                .collect::<Vec<_>>());
+                .map_err(record_error)?;
+            let Some(config) = config else {
+                return Ok(Vec::new());
+            };
+            return Ok(vec![(Id::default(), size(config.len() as u64))]);
         }
         let listed = self
             .objects
             .list(&format!("{}/{}", self.path, kind.dirname()))
-            .map_err(note_error)?;
+            .map_err(record_error)?;
         Ok(listed
             .into_iter()
             .filter_map(|(name, bytes)| Some((name.parse().ok()?, size(bytes))))
@@ -309,7 +328,9 @@ impl ReadBackend for Store {
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
         match self.private_snapshot.get() {
-            Some((own, bytes)) if own == id && kind == FileType::Snapshot => Ok(bytes.clone()),
+            Some((private_id, bytes)) if private_id == id && kind == FileType::Snapshot => {
+                Ok(bytes.clone())
+            }
             _ => self.read(kind, id, None),
         }
     }
@@ -358,40 +379,41 @@ impl WriteBackend for Store {
             .clone()
             .map(|warning| JobError::Other(format!("a file was left out ({warning}); try again")));
         if let Some(error) = first_error().or(warning) {
-            return Err(note_error(error));
+            return Err(record_error(error));
         }
-        // A second configuration or key would lock the first one's backups away.
+        // A second configuration or key would make the backups under the first one unreadable.
         if matches!(kind, FileType::Config | FileType::Key)
             && !self.list(FileType::Config)?.is_empty()
         {
-            return Err(note_error(JobError::Other(
+            return Err(record_error(JobError::Other(
                 "somebody else has just created the repository; try again".to_owned(),
             )));
         }
         if matches!(kind, FileType::Index | FileType::Snapshot) {
-            lock::check_all(self).map_err(note_error)?;
+            lock::check_all(self).map_err(record_error)?;
         }
         if kind == FileType::Index {
             self.unindexed.locked().clear();
         }
         self.objects
             .write(&self.path_of(kind, id), content)
-            .map_err(note_error)?;
-        self.unindexed
-            .locked()
-            .extend((kind == FileType::Pack).then_some(*id));
+            .map_err(record_error)?;
+        if kind == FileType::Pack {
+            self.unindexed.locked().push(*id);
+        }
         Ok(())
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        match first_error() {
-            Some(error) => Err(error),
-            // A prune removes thousands of packs, after the indexes that name them.
-            None if kind == FileType::Pack => self.objects.remove(&self.path_of(kind, id)),
-            None => {
-                lock::check_all(self).and_then(|()| self.objects.remove(&self.path_of(kind, id)))
-            }
+        if let Some(error) = first_error() {
+            return Err(record_error(error));
         }
-        .map_err(note_error)
+        // The locks are not checked for each pack. A prune removes thousands, after the indexes that name them.
+        if kind != FileType::Pack {
+            lock::check_all(self).map_err(record_error)?;
+        }
+        self.objects
+            .remove(&self.path_of(kind, id))
+            .map_err(record_error)
     }
 }

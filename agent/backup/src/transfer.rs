@@ -1,5 +1,8 @@
-//! The two sides of a move. The sender writes [`Message`]s, each as its length in four bytes and MessagePack. The
-//! receiver responds with one byte to each `Sync`.
+//! The two sides of a move, which copies volumes from one node to staging directories on another.
+//!
+//! The sender writes [`Message`]s, each as its length in four bytes followed by MessagePack. The receiver applies them,
+//! and responds to each `Sync` with one byte once everything is on its disk. Neither side succeeds before the last
+//! `Sync`. No message can make the receiver write outside of its staging directories.
 
 use std::{
     ffi::OsString,
@@ -20,10 +23,11 @@ use crate::{
 
 /// Maximum size of a message. It has room for the longest paths and for large extended attributes.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Whole blocks pass the buffers without a copy.
+/// Size of the socket's buffers. It is smaller than a block, so whole blocks bypass them without being copied.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// Nodes of different versions exchange these. A node fails the move if it does not know one.
+/// A message from the sender. Nodes of different releases exchange these, and a node fails the move if it does not know
+/// one.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// The following messages are about the job's volume with this index.
@@ -51,9 +55,11 @@ pub(crate) enum Message {
     },
 }
 
+/// The [`Mirror`] of a move, which sends each change to the other node.
 #[derive(Debug)]
 pub(crate) struct Sender(BufWriter<File>);
 
+/// Copies the job's volumes while their tasks run, waits for the daemon's release, and makes the last pass.
 pub(crate) fn send(job: &v1::VolumeJob, control: &Control, socket: File) -> Result<()> {
     let mut sender = Sender::new(socket);
     let mut sources = Vec::new();
@@ -143,6 +149,7 @@ fn malformed() -> io::Error {
     )
 }
 
+/// Applies the sender's messages to the job's staging directories, until the last `Sync`.
 pub(crate) fn receive(job: &v1::VolumeJob, socket: impl Read + Write) -> Result<()> {
     let destinations = job
         .staging_paths
@@ -168,8 +175,8 @@ pub(crate) fn receive(job: &v1::VolumeJob, socket: impl Read + Write) -> Result<
             }
             Message::Remove(path) => destination.change(path.as_ref(), EntryChange::Remove)?,
             Message::Open { path, size } => {
-                // ext4 flushes a file that was cut to zero bytes.
                 let file = destination.open(path.as_ref())?;
+                // An empty file is not truncated again, because ext4 flushes a file that was truncated to zero bytes.
                 if size > 0 || file.metadata()?.len() > 0 {
                     file.set_len(size)?;
                 }
@@ -196,9 +203,11 @@ pub(crate) fn receive(job: &v1::VolumeJob, socket: impl Read + Write) -> Result<
 fn read_message(socket: &mut impl Read) -> io::Result<Message> {
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
-    let length =
-        Some(u32::from_be_bytes(length) as usize).filter(|length| *length <= MESSAGE_BYTES_MAX);
-    let mut bytes = vec![0; length.ok_or_else(malformed)?];
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MESSAGE_BYTES_MAX {
+        return Err(malformed());
+    }
+    let mut bytes = vec![0; length];
     socket.read_exact(&mut bytes)?;
     rmp_serde::from_slice(&bytes).map_err(|_| malformed())
 }

@@ -1,4 +1,8 @@
-//! The entries of a backup as the library takes them.
+//! Presents the files of a backup to the library, as a sequence of entries with their content.
+//!
+//! The entries come from a captured volume or from the job's input. Only changed files have content, and the library
+//! takes the others from the parent snapshot. The library would skip a file that it cannot read, so each error is also
+//! [recorded](crate::store), which prevents the snapshot from being saved.
 
 use std::{
     fs::File,
@@ -14,17 +18,18 @@ use muster_types::lock::MutexExt;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 use rustix::fs::FileType;
 
-use super::failed;
+use super::record_io_error;
 use crate::{
     control::{self, Control},
     repository::{DATA, DUMP, node},
-    source::{self, BLOCK_BYTES, Entry, Source, present},
+    source::{self, BLOCK_BYTES, Entry, Source, unless_vanished},
     staging::Staging,
     store::first_error,
 };
 
 pub(crate) type Entries = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Content>>> + Send>;
 
+/// Passes the entries to the library, which can take them once.
 pub(super) struct EntryList(pub(super) Mutex<Option<Entries>>);
 
 impl ReadSource for EntryList {
@@ -43,11 +48,12 @@ impl ReadSource for EntryList {
     }
 }
 
+/// The content of an entry. Reading it counts as progress.
 pub(crate) struct Content {
     reader: BufReader<io::Take<File>>,
     path: PathBuf,
     control: Control,
-    /// Its end counts only when the daemon confirms it.
+    /// True for the job's input. Its end counts only once the daemon has confirmed that the input is complete.
     is_input: bool,
 }
 
@@ -63,7 +69,7 @@ impl Content {
 }
 
 impl Read for Content {
-    /// Fills the buffer, because the library shrinks its own to the shortest read.
+    /// Fills the whole buffer if possible, because the library shrinks its own buffer to the shortest read.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -74,7 +80,7 @@ impl Read for Content {
                 }
                 Ok(0) => break,
                 Ok(length) => filled += length,
-                Err(error) => return Err(io::Error::other(failed(at(&self.path)(error)))),
+                Err(error) => return Err(io::Error::other(record_io_error(at(&self.path)(error)))),
             }
         }
         self.control.count(filled);
@@ -82,6 +88,7 @@ impl Read for Content {
     }
 }
 
+/// Returns the single entry of a backup whose content comes from the data socket.
 pub(super) fn input(job: &v1::VolumeJob, control: &Control) -> io::Result<Entries> {
     control.begin(0, job.bytes_per_second);
     let now = source::now_minus(Duration::ZERO);
@@ -111,40 +118,43 @@ pub(super) fn input(job: &v1::VolumeJob, control: &Control) -> io::Result<Entrie
     }))))
 }
 
+/// Returns the entries of a captured volume, each directory before its children.
 pub(super) fn of_volume(
     Source { root, tree, .. }: Source,
     staging: Staging,
     control: &Control,
 ) -> Entries {
-    let mut pending = vec![(
-        PathBuf::new(),
-        Entry {
-            name: DATA.into(),
-            ..tree
-        },
-    )];
-    let entries = std::iter::from_fn(move || {
-        let (path, mut entry) = pending.pop().filter(|_| first_error().is_none())?;
-        pending.extend(
-            entry
-                .children
-                .drain(..)
-                .rev()
-                .map(|child| (path.join(&child.name), child)),
-        );
-        Some((path, entry))
-    });
+    let root_entry = Entry {
+        name: DATA.into(),
+        ..tree
+    };
+    let mut pending = vec![(PathBuf::new(), root_entry)];
+    let entries = std::iter::from_fn(move || next_entry(&mut pending));
     let control = control.clone();
     let entries = entries.filter_map(move |(path, entry)| {
-        for_library(&root, &staging, &path, entry, &control)
-            .map_err(|error| failed(at(&path)(error)))
+        library_entry(&root, &staging, &path, entry, &control)
+            .map_err(|error| record_io_error(at(&path)(error)))
             .transpose()
     });
     Box::new(entries)
 }
 
+/// Takes the next entry of a depth-first walk from the stack, and pushes its children. The walk ends early once the job
+/// has an error.
+fn next_entry(pending: &mut Vec<(PathBuf, Entry)>) -> Option<(PathBuf, Entry)> {
+    let (path, mut entry) = pending.pop()?;
+    if first_error().is_some() {
+        return None;
+    }
+    for child in entry.children.drain(..).rev() {
+        pending.push((path.join(&child.name), child));
+    }
+    Some((path, entry))
+}
+
+/// Returns the total size of the files at and below the entry that have changed since the previous backup.
 pub(super) fn changed_bytes(entry: &Entry) -> u64 {
-    let own = if entry.id == 0 {
+    let entry_bytes = if entry.id == 0 {
         0
     } else {
         entry.metadata.size
@@ -153,10 +163,11 @@ pub(super) fn changed_bytes(entry: &Entry) -> u64 {
         .children
         .iter()
         .map(changed_bytes)
-        .fold(own, u64::saturating_add)
+        .fold(entry_bytes, u64::saturating_add)
 }
 
-/// Opens the content of a changed file. `None` if it has vanished during a live backup.
+/// Opens the content of a changed file. Without a staged copy, it opens the file in the volume and updates the entry's
+/// metadata. Returns `None` if that file has vanished, as it can during a live backup.
 pub(super) fn open(
     root: &File,
     staging: &Staging,
@@ -166,7 +177,7 @@ pub(super) fn open(
     if let Some(staged) = staging.path_of(entry) {
         return File::open(staged).map(Some);
     }
-    let Some(handle) = present(files::handle_below(root, path))? else {
+    let Some(handle) = unless_vanished(files::handle_below(root, path))? else {
         return Ok(None);
     };
     let stat = handle.metadata()?;
@@ -179,7 +190,8 @@ pub(super) fn open(
     File::open(files::path_of(&handle)).map(Some)
 }
 
-fn for_library(
+/// Converts an entry for the library. Returns `None` if its file has vanished.
+fn library_entry(
     root: &File,
     staging: &Staging,
     path: &Path,
@@ -194,7 +206,8 @@ fn for_library(
         staging.release(&entry)?;
         content = Some(Content::of_file(file, entry.metadata.size, path, control));
     }
-    // No backup takes the content of such a file from an earlier one.
+    // An unsettled file could change again without a new `ctime`. With a `ctime` that it does not really have, the next
+    // backup reads it again.
     if !entry.is_settled {
         entry.ctime = source::now_minus(Duration::ZERO);
     }

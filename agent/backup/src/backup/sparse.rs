@@ -1,8 +1,8 @@
-//! Uploads files with large holes, without reading the holes.
+//! Uploads files with large holes without reading the holes.
 //!
-//! The library would read and hash every zero. So their data is stored here, and a snapshot that
-//! exists only in this process lists their blobs. The library gets that as a parent, and takes the
-//! files for unchanged.
+//! The library would read and hash every zero. So a backup first calls [`upload`], which stores the data of these files
+//! and lists their blobs in a snapshot that exists only in this process. The library gets that snapshot as a further
+//! parent, and so treats these files as unchanged.
 
 use std::{
     fs::File,
@@ -21,7 +21,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{capture::Capture, entries, failed};
+use super::{capture::Capture, entries, record_io_error};
 use crate::{
     control::Control,
     repository::{
@@ -33,14 +33,14 @@ use crate::{
     store::Store,
 };
 
-/// A file with fewer bytes in holes goes the ordinary way.
-const HOLES_MIN: u64 = 64 << 20;
+/// Minimum total size of a file's holes. The library uploads the files with less.
+const HOLE_BYTES_MIN: u64 = 64 << 20;
 /// restic restores a file as sparse only if it has a blob of this many zeros.
 const BLOCK_BYTES: u64 = 512 << 10;
 /// Number of blocks in the blob that stands for most of a hole. It keeps the list of blobs short.
 const RUN_BLOCKS: u64 = 32;
 
-/// The snapshot with the files that are uploaded, and what they have added to the store.
+/// The id of the snapshot that lists the uploaded files, and the number of bytes that they have added to the store.
 pub(super) struct Uploaded {
     pub(super) parent: Id,
     pub(super) added_bytes: u64,
@@ -55,7 +55,7 @@ struct Uploader<'a> {
     zeros: Option<(DataId, DataId)>,
 }
 
-/// Returns `None` if no such file has changed.
+/// Uploads the changed files that have large holes, and marks them as unchanged. Returns `None` if there are none.
 pub(super) fn upload(
     repository: &IndexedRepository,
     store: &Store,
@@ -77,23 +77,21 @@ pub(super) fn upload(
         tree: uploader.packs.tree(&[root])?,
         ..SnapshotFile::default()
     };
-    let sealed = uploader
-        .packs
-        .seal(&serde_json::to_vec(&snapshot).map_err(|error| failed(error.into()))?)?;
-    let parent = store
+    let json = serde_json::to_vec(&snapshot).map_err(|error| record_io_error(error.into()))?;
+    let sealed = uploader.packs.seal(&json)?;
+    let (parent, _) = store
         .private_snapshot
-        .get_or_init(|| (pack::id_of(&sealed), sealed.into()))
-        .0;
+        .get_or_init(|| (pack::id_of(&sealed), sealed.into()));
     Ok(Some(Uploaded {
-        parent,
+        parent: *parent,
         added_bytes: uploader.packs.finish()?,
     }))
 }
 
 impl Uploader<'_> {
-    /// Returns `None` unless the entry is such a file, or has some below it.
+    /// Uploads the sparse files at and below the entry, and returns its node. Returns `None` if there are none.
     fn node(&mut self, path: &Path, entry: &mut Entry) -> RusticResult<Option<Node>> {
-        let of_disk = |error| failed(at(path)(error));
+        let disk_error = |error| record_io_error(at(path)(error));
         let mut content = None;
         let mut subtree = None;
         if entry.metadata.kind() == FileType::Directory {
@@ -101,18 +99,18 @@ impl Uploader<'_> {
             for child in &mut entry.children {
                 nodes.extend(self.node(&path.join(&child.name), child)?);
             }
-            subtree = (!nodes.is_empty())
-                .then(|| self.packs.tree(&nodes))
-                .transpose()?;
+            if !nodes.is_empty() {
+                subtree = Some(self.packs.tree(&nodes)?);
+            }
         } else if entry.id != 0
             && entry.metadata.kind() == FileType::RegularFile
-            && entry.metadata.size >= HOLES_MIN
+            && entry.metadata.size >= HOLE_BYTES_MIN
             && let Some(file) =
-                entries::open(self.root, self.staging, path, entry).map_err(of_disk)?
-            && let stored = file.metadata().map_err(of_disk)?.blocks() * 512
-            && entry.metadata.size.saturating_sub(stored) >= HOLES_MIN
+                entries::open(self.root, self.staging, path, entry).map_err(disk_error)?
+            && let stored = file.metadata().map_err(disk_error)?.blocks() * 512
+            && entry.metadata.size.saturating_sub(stored) >= HOLE_BYTES_MIN
         {
-            self.staging.release(entry).map_err(of_disk)?;
+            self.staging.release(entry).map_err(disk_error)?;
             self.control.restart(stored);
             content = Some(self.content(&file, entry.metadata.size, path)?);
             entry.id = 0;
@@ -120,32 +118,33 @@ impl Uploader<'_> {
         if content.is_none() && subtree.is_none() {
             return Ok(None);
         }
-        let mut node = node::of(entry).map_err(of_disk)?;
-        // Without it, the node matches whatever time the backup records.
+        let mut node = node::of(entry).map_err(disk_error)?;
         node.content = content;
         node.subtree = subtree;
+        // A node without a `ctime` matches whichever `ctime` the backup records.
         node.meta.ctime = None;
         Ok(Some(node))
     }
 
+    /// Stores the blocks of a file that have data, and returns the list of all its blobs.
     fn content(&mut self, file: &File, size: u64, path: &Path) -> RusticResult<Vec<DataId>> {
-        let of_disk = |error| failed(at(path)(error));
+        let disk_error = |error| record_io_error(at(path)(error));
         let mut blobs = Vec::new();
         let mut offset = 0;
-        let whole = size - size % BLOCK_BYTES;
+        let end_of_full_blocks = size - size % BLOCK_BYTES;
         while offset < size {
-            let data = match seek(file, SeekFrom::Data(offset)) {
+            let data_offset = match seek(file, SeekFrom::Data(offset)) {
                 Err(Errno::NXIO) => size,
-                found => found.map_err(|error| of_disk(error.into()))?,
+                result => result.map_err(|error| disk_error(error.into()))?,
             };
-            let start = (data - data % BLOCK_BYTES).min(whole);
+            let start = (data_offset - data_offset % BLOCK_BYTES).min(end_of_full_blocks);
             self.add_zeros(&mut blobs, (start - offset) / BLOCK_BYTES)?;
             let mut block =
                 vec![0; usize::try_from((size - start).min(BLOCK_BYTES)).unwrap_or_default()];
             match file.read_exact_at(&mut block, start) {
                 // The file has shrunk during a live backup.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
-                result => result.map_err(of_disk)?,
+                result => result.map_err(disk_error)?,
             }
             if !block.is_empty() {
                 blobs.push(self.packs.data(&block)?);
@@ -156,24 +155,27 @@ impl Uploader<'_> {
         Ok(blobs)
     }
 
+    /// Appends the blobs for a hole of this many blocks.
     fn add_zeros(&mut self, blobs: &mut Vec<DataId>, blocks: u64) -> RusticResult<()> {
-        let Some(after_first) = blocks.checked_sub(1) else {
+        if blocks == 0 {
             return Ok(());
-        };
-        let mut blob = |blocks| {
-            self.packs.data(&vec![
-                0;
-                usize::try_from(blocks * BLOCK_BYTES)
-                    .unwrap_or_default()
-            ])
-        };
+        }
         let (block, run) = match self.zeros {
-            Some(known) => known,
-            None => (blob(1)?, blob(RUN_BLOCKS)?),
+            Some(ids) => ids,
+            None => (self.store_zeros(1)?, self.store_zeros(RUN_BLOCKS)?),
         };
         self.zeros = Some((block, run));
-        blobs.extend((0..=after_first % RUN_BLOCKS).map(|_| block));
-        blobs.extend((0..after_first / RUN_BLOCKS).map(|_| run));
+        // Each hole gets at least one single block, which makes restic restore the file as sparse.
+        let runs = (blocks - 1) / RUN_BLOCKS;
+        let single_blocks = blocks - runs * RUN_BLOCKS;
+        blobs.extend((0..single_blocks).map(|_| block));
+        blobs.extend((0..runs).map(|_| run));
         Ok(())
+    }
+
+    /// Stores a blob with this many blocks of zeros.
+    fn store_zeros(&mut self, blocks: u64) -> RusticResult<DataId> {
+        let length = usize::try_from(blocks * BLOCK_BYTES).unwrap_or_default();
+        self.packs.data(&vec![0; length])
     }
 }

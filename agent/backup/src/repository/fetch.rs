@@ -1,4 +1,8 @@
-//! Reads many blobs with few requests. The library makes one for each blob.
+//! Reads many blobs with few requests to the store. A restore uses it, because the library makes one request for each
+//! blob.
+//!
+//! Blobs that are close to each other in a pack are read as one range. The library still decrypts each blob, but gets
+//! its bytes from that range through [`Store::with_part`].
 
 use std::{collections::HashMap, ops::Range};
 
@@ -9,9 +13,9 @@ use rustic_core::{DataId, Id, RusticResult, repofile::BlobType};
 use super::IndexedRepository;
 use crate::store::Store;
 
-/// Unneeded bytes between two blobs that cost less than a request of their own.
+/// Maximum number of unneeded bytes between two blobs of one request. Reading them costs less than another request.
 pub(crate) const GAP_MAX: u32 = 1 << 20;
-/// restic's usual size of a pack, with room for its last blob.
+/// Maximum size of a request. It is restic's usual size of a pack, with room for a last blob that exceeds it.
 const REQUEST_BYTES_MAX: u32 = 24 << 20;
 
 /// A part of a pack, and the needed blobs in it.
@@ -22,6 +26,7 @@ struct Request<B> {
     blobs: Vec<B>,
 }
 
+/// Groups blobs into requests. Each of the `places` has the pack of a blob and its range there.
 fn requests<B>(mut places: Vec<(Id, Range<u32>, B)>, gap_max: u32) -> Vec<Request<B>> {
     places.sort_unstable_by_key(|(pack, range, _)| (*pack, range.start));
     let mut requests: Vec<Request<B>> = Vec::new();
@@ -45,37 +50,36 @@ fn requests<B>(mut places: Vec<(Id, Range<u32>, B)>, gap_max: u32) -> Vec<Reques
     requests
 }
 
-/// Makes one request at a time in each of rayon's threads.
+/// Returns the decrypted content of these blobs. Each of rayon's threads makes one request at a time.
 pub(crate) fn blobs(
     repository: &IndexedRepository,
     store: &Store,
     blobs: impl IntoIterator<Item = DataId>,
     gap_max: u32,
 ) -> RusticResult<HashMap<DataId, Bytes>> {
-    let place = |blob| {
+    let mut places = Vec::new();
+    for blob in blobs {
         let entry = repository.get_index_entry(&blob)?;
         let offset = entry.location.offset;
-        let length = entry.location.length;
-        Ok((*entry.pack, offset..offset.saturating_add(length), blob))
-    };
-    let places = blobs.into_iter().map(place).collect::<RusticResult<_>>()?;
-    let decode = |blob: &DataId| {
-        Ok((
-            *blob,
-            repository.get_blob_cached(&(**blob).into(), BlobType::Data)?,
-        ))
-    };
+        let end = offset.saturating_add(entry.location.length);
+        places.push((*entry.pack, offset..end, blob));
+    }
     let fetched = requests(places, gap_max).into_par_iter().map(|request| {
         store.with_part(&request.pack, request.range, || {
-            request
-                .blobs
-                .iter()
-                .map(decode)
-                .collect::<RusticResult<Vec<_>>>()
+            decode(repository, &request.blobs)
         })
     });
     let fetched = fetched.collect::<RusticResult<Vec<_>>>()?;
     Ok(fetched.into_iter().flatten().collect())
+}
+
+fn decode(repository: &IndexedRepository, blobs: &[DataId]) -> RusticResult<Vec<(DataId, Bytes)>> {
+    let mut decoded = Vec::new();
+    for blob in blobs {
+        let content = repository.get_blob_cached(&(**blob).into(), BlobType::Data)?;
+        decoded.push((*blob, content));
+    }
+    Ok(decoded)
 }
 
 #[cfg(test)]
@@ -103,6 +107,6 @@ mod tests {
             (a, huge..huge + 1, vec![5]),
             (b, 600..700, vec![2]),
         ];
-        assert_eq!(made.into_iter().collect::<Vec<_>>(), expected);
+        assert_eq!(made.collect::<Vec<_>>(), expected);
     }
 }

@@ -1,4 +1,8 @@
-//! Files as restic's trees describe them.
+//! Converts between the metadata of a file and its node in restic's trees.
+//!
+//! A backup calls [`of`], and a restore calls [`metadata`]. restic stores a mode as Go's `FileMode`, which has other
+//! bits than Linux for the type of a file and for set-user-id, set-group-id and sticky. The time of the last access is
+//! not preserved.
 
 use std::{io, path::Path};
 
@@ -14,7 +18,7 @@ use crate::source::Entry;
 
 /// Set-user-id, set-group-id and sticky, in a mode of Linux and in Go's `FileMode`.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
-const NANOS: i128 = 1_000_000_000;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 pub(crate) fn timestamp((seconds, nanos): FileTime) -> Option<Timestamp> {
     Timestamp::new(seconds, i32::try_from(nanos).ok()?).ok()
@@ -23,12 +27,13 @@ pub(crate) fn timestamp((seconds, nanos): FileTime) -> Option<Timestamp> {
 pub(crate) fn file_time(time: Option<Timestamp>) -> FileTime {
     let nanos = time.unwrap_or_default().as_nanosecond();
     (
-        i64::try_from(nanos.div_euclid(NANOS)).unwrap_or_default(),
-        u32::try_from(nanos.rem_euclid(NANOS)).unwrap_or_default(),
+        i64::try_from(nanos.div_euclid(NANOS_PER_SECOND)).unwrap_or_default(),
+        u32::try_from(nanos.rem_euclid(NANOS_PER_SECOND)).unwrap_or_default(),
     )
 }
 
-/// Owners are only numbers, because the names in a container are not those of its host.
+/// Returns the node of an entry, without its content. The owner is stored only as numbers, because the names of users
+/// in a container differ from those on its host.
 pub(crate) fn of(entry: &Entry) -> io::Result<Node> {
     let FileMetadata {
         mode,
@@ -51,10 +56,10 @@ pub(crate) fn of(entry: &Entry) -> io::Result<Node> {
     };
     let special: u32 = SPECIAL_BITS
         .iter()
-        .filter(|(own, _)| mode & own != 0)
-        .map(|(_, go)| go)
+        .filter(|(linux_bit, _)| mode & linux_bit != 0)
+        .map(|(_, go_bit)| go_bit)
         .sum();
-    // The library does not export the type of an attribute.
+    // The attributes are converted through JSON, because the library does not export their type.
     let attributes = attributes.iter().map(|(name, value)| {
         serde_json::json!({
             "name": name.to_string_lossy(), "value": BASE64_STANDARD.encode(value)
@@ -90,8 +95,8 @@ pub(crate) fn metadata(node: &Node) -> FileMetadata {
     let mode = node.meta.mode.unwrap_or_default();
     let special: u32 = SPECIAL_BITS
         .iter()
-        .filter(|(_, go)| mode & go != 0)
-        .map(|(own, _)| own)
+        .filter(|(_, go_bit)| mode & go_bit != 0)
+        .map(|(linux_bit, _)| linux_bit)
         .sum();
     FileMetadata {
         mode: mode & 0o777 | special | kind.as_raw_mode(),
@@ -108,10 +113,10 @@ pub(crate) fn metadata(node: &Node) -> FileMetadata {
         attributes: stored
             .extended_attributes
             .iter()
-            .map(|one| {
+            .map(|attribute| {
                 (
-                    one.name.clone().into(),
-                    one.value.clone().unwrap_or_default(),
+                    attribute.name.clone().into(),
+                    attribute.value.clone().unwrap_or_default(),
                 )
             })
             .collect(),

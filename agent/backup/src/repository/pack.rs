@@ -1,4 +1,8 @@
-//! Writes blobs in restic's format. The library stores only what its own chunker has read, holes included.
+//! Writes blobs, packs and indexes in restic's format, without the library.
+//!
+//! The upload of [sparse files](crate::backup) needs this, because the library stores only what its own chunker has
+//! read, including the holes. The locks use this module's encryption too. A pack is always written before the index
+//! that names it, and a blob that the repository already has is not written again.
 
 use std::collections::HashSet;
 
@@ -12,13 +16,13 @@ use serde_json::{Value, json};
 use super::IndexedRepository;
 use crate::{
     JobError,
-    store::{Store, note_error},
+    store::{Store, record_error},
 };
 
 pub(crate) const NONCE_BYTES: usize = 16;
 const PACK_BYTES: usize = 16 << 20;
 /// Number of blobs after which an index is written. restic reads an index file as a whole.
-const INDEXED_MAX: usize = 50_000;
+const INDEX_BLOBS_MAX: usize = 50_000;
 const COMPRESSION_LEVEL: i32 = 3;
 
 pub(crate) fn cipher(key: &MasterKey) -> Aes256CtrPoly1305Aes {
@@ -45,7 +49,7 @@ pub(crate) fn id_of(bytes: &[u8]) -> Id {
     Id::new(digest(bytes))
 }
 
-/// A pack has blobs of one kind.
+/// A pack that is being filled. It has either data blobs or trees.
 #[derive(Default)]
 struct OpenPack {
     bytes: Vec<u8>,
@@ -57,11 +61,14 @@ pub(crate) struct PackWriter<'a> {
     repository: &'a IndexedRepository,
     store: &'a Store,
     cipher: Aes256CtrPoly1305Aes,
-    /// For data, and for trees.
+    /// `open[0]` takes data blobs, and `open[1]` takes trees.
     open: [OpenPack; 2],
+    /// The blobs that this writer has added, each with whether it is a tree.
     written: HashSet<(bool, Id)>,
-    /// The packs that no index has yet, and their number of blobs.
-    unindexed: (Vec<Value>, usize),
+    /// The index entries of the written packs that no index has yet.
+    unindexed_packs: Vec<Value>,
+    /// The number of blobs in those packs.
+    unindexed_blobs: usize,
     added_bytes: u64,
 }
 
@@ -73,15 +80,17 @@ impl<'a> PackWriter<'a> {
             cipher: cipher(&repository.key()),
             open: Default::default(),
             written: HashSet::new(),
-            unindexed: Default::default(),
+            unindexed_packs: Vec::new(),
+            unindexed_blobs: 0,
             added_bytes: 0,
         }
     }
 
     pub(crate) fn seal(&self, plain: &[u8]) -> RusticResult<Vec<u8>> {
-        seal(&self.cipher, plain).map_err(note_error)
+        seal(&self.cipher, plain).map_err(record_error)
     }
 
+    /// Adds a data blob, unless the repository has it. Returns its id.
     pub(crate) fn data(&mut self, plain: &[u8]) -> RusticResult<DataId> {
         let id = DataId::from(id_of(plain));
         if self.repository.get_index_entry(&id).is_err() {
@@ -90,11 +99,11 @@ impl<'a> PackWriter<'a> {
         Ok(id)
     }
 
-    /// The nodes are in order of name.
+    /// Adds a tree, unless the repository has it. The nodes must be ordered by name.
     pub(crate) fn tree(&mut self, nodes: &[Node]) -> RusticResult<TreeId> {
         let mut plain = b"{\"nodes\":".to_vec();
         serde_json::to_writer(&mut plain, nodes)
-            .map_err(|error| note_error(JobError::Other(error.to_string())))?;
+            .map_err(|error| record_error(JobError::Other(error.to_string())))?;
         plain.extend(b"}\n");
         let id = TreeId::from(id_of(&plain));
         if self.repository.get_index_entry(&id).is_err() {
@@ -109,15 +118,15 @@ impl<'a> PackWriter<'a> {
             return Ok(());
         }
         // The first version of the format has no compression.
-        let compressed = (self.repository.config().version > 1)
-            .then(|| zstd::bulk::compress(plain, COMPRESSION_LEVEL));
-        let compressed = compressed
-            .transpose()
-            .map_err(|error| note_error(error.into()))?;
+        let mut compressed = None;
+        if self.repository.config().version > 1 {
+            let bytes = zstd::bulk::compress(plain, COMPRESSION_LEVEL);
+            compressed = Some(bytes.map_err(|error| record_error(error.into()))?);
+        }
         let sealed = self.seal(compressed.as_deref().unwrap_or(plain))?;
         let length = |bytes: &[u8]| {
             u32::try_from(bytes.len())
-                .map_err(|error| note_error(JobError::Other(error.to_string())))
+                .map_err(|error| record_error(JobError::Other(error.to_string())))
         };
         let pack = &mut self.open[usize::from(is_tree)];
         let mut entry = json!({
@@ -126,6 +135,7 @@ impl<'a> PackWriter<'a> {
             "offset": pack.bytes.len(),
             "length": sealed.len(),
         });
+        // The type of an entry in the header has bit 0 for a tree, and bit 1 for a compressed blob.
         pack.header
             .push(u8::from(is_tree) | u8::from(compressed.is_some()) << 1);
         pack.header.extend(length(&sealed)?.to_le_bytes());
@@ -136,10 +146,10 @@ impl<'a> PackWriter<'a> {
         pack.header.extend(digest);
         pack.blobs.push(entry);
         pack.bytes.extend(sealed);
-        if pack.bytes.len() >= PACK_BYTES || pack.blobs.len() >= INDEXED_MAX {
+        if pack.bytes.len() >= PACK_BYTES || pack.blobs.len() >= INDEX_BLOBS_MAX {
             self.write_pack(is_tree)?;
         }
-        if self.unindexed.1 >= INDEXED_MAX {
+        if self.unindexed_blobs >= INDEX_BLOBS_MAX {
             self.write_index()?;
         }
         Ok(())
@@ -163,14 +173,15 @@ impl<'a> PackWriter<'a> {
         );
         let id = id_of(&bytes);
         self.added_bytes += bytes.len() as u64;
-        self.unindexed.1 += blobs.len();
-        self.unindexed.0.push(json!({"id": id, "blobs": blobs}));
+        self.unindexed_blobs += blobs.len();
+        self.unindexed_packs.push(json!({"id": id, "blobs": blobs}));
         self.store
             .write_bytes(FileType::Pack, &id, false, bytes.into())
     }
 
     fn write_index(&mut self) -> RusticResult<()> {
-        let (packs, _) = std::mem::take(&mut self.unindexed);
+        let packs = std::mem::take(&mut self.unindexed_packs);
+        self.unindexed_blobs = 0;
         if packs.is_empty() {
             return Ok(());
         }
@@ -179,7 +190,7 @@ impl<'a> PackWriter<'a> {
             .write_bytes(FileType::Index, &id_of(&index), false, index.into())
     }
 
-    /// Returns what the packs have added to the store.
+    /// Writes the remaining packs and their index. Returns the total size of all packs that were written.
     pub(crate) fn finish(mut self) -> RusticResult<u64> {
         self.write_pack(false)?;
         self.write_pack(true)?;

@@ -1,6 +1,8 @@
-//! Chooses the backups to keep, by restic's rules. Pure.
+//! Chooses the backups to remove, by the rules of `restic forget`.
 //!
-//! The library's own rules count the week of New Year twice.
+//! The library has such rules too, but they count the week of New Year twice. This module is pure, and
+//! [`super::maintenance`] carries out its result. The last backup always stays. So does each counted backup whose time
+//! is later than that of the last one, because one of the two clocks was wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,38 +10,45 @@ use rustic_core::jiff::Zoned;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
+    /// The rules decide whether the backup stays.
     Counted,
-    /// It stands for no period, and so displaces no other. It stays while the counted ones reach back to its time.
+    /// The backup stands for no period, so it displaces no other. It is removed once a later counted backup is removed
+    /// that is older than all counted backups that stay.
     Extra,
+    /// The backup always stays, and displaces no other.
     Kept,
 }
 
-/// Returns the indexes of the backups to remove. They are in the order in which they were made, and
-/// the last one is counted.
+/// Returns the indexes of the backups to remove. `keep` has a count for each period, such as `daily`. `backups` is in
+/// the order in which they were made, and the last one must be counted.
 pub(super) fn forgotten(keep: &BTreeMap<String, u32>, backups: &[(Zoned, Role)]) -> Vec<usize> {
     let with_role = |wanted| (0..backups.len()).filter(move |index| backups[*index].1 == wanted);
-    let counted: Vec<_> = with_role(Role::Counted).into_iter().collect();
+    let counted: Vec<_> = with_role(Role::Counted).collect();
     let times: Vec<_> = counted
         .iter()
         .map(|index| backups[*index].0.clone())
         .collect();
     let kept: BTreeSet<usize> = kept(keep, &times)
         .into_iter()
-        .map(|at| counted[at])
+        .map(|position| counted[position])
         .collect();
     let mut forgotten: Vec<_> = counted
         .into_iter()
         .filter(|index| !kept.contains(index))
         .collect();
-    let out_of_reach = forgotten
+    // The latest removed backup that is older than all that stay. Extra backups before it are removed too.
+    let boundary = forgotten
         .iter()
         .copied()
-        .rfind(|index| Some(index) < kept.first());
-    forgotten.extend(with_role(Role::Extra).filter(|index| Some(*index) < out_of_reach));
+        .rfind(|index| kept.first().is_some_and(|oldest_kept| index < oldest_kept));
+    if let Some(boundary) = boundary {
+        forgotten.extend(with_role(Role::Extra).filter(|index| *index < boundary));
+    }
     forgotten
 }
 
-/// Returns a value that is the same for the times of one period. Each backup is a period of `last`.
+/// Returns a value that is the same for all times within one period. Returns `None` for the period `last`, in which
+/// each backup counts by itself.
 fn period_of(period: &str, time: &Zoned) -> Option<(i16, i16, i8)> {
     match period {
         "hourly" => Some((time.year(), time.day_of_year(), time.hour())),
@@ -60,18 +69,21 @@ fn kept(keep: &BTreeMap<String, u32>, times: &[Zoned]) -> BTreeSet<usize> {
     let Some(newest) = times.last() else {
         return BTreeSet::new();
     };
-    let last = keep.get("last").map_or(1, |count| (*count as usize).max(1));
-    let mut kept: BTreeSet<_> = (0..times.len()).rev().take(last).collect();
+    let last_count = keep.get("last").map_or(1, |count| (*count as usize).max(1));
+    let mut kept: BTreeSet<_> = (0..times.len()).rev().take(last_count).collect();
     let (future, mut past): (Vec<_>, Vec<_>) = (0..times.len())
         .rev()
         .partition(|index| times[*index] > *newest);
     kept.extend(future);
     past.sort_by_key(|index| std::cmp::Reverse(&times[*index]));
     for (period, count) in keep {
-        let of = |index: usize| period_of(period, &times[index]);
+        let period_at = |index: usize| period_of(period, &times[index]);
+        // `past` begins with the newest backup, so the newest of each period remains.
         let mut chosen = past.clone();
-        chosen.dedup_by(|older, newer| of(*older).is_some() && of(*older) == of(*newer));
-        // A count that is left keeps the oldest backup.
+        chosen.dedup_by(|older, newer| {
+            period_at(*older).is_some() && period_at(*older) == period_at(*newer)
+        });
+        // If there are fewer periods than the count allows, the oldest backup stays too.
         chosen.extend(past.last());
         kept.extend(chosen.into_iter().take(*count as usize));
     }
@@ -104,7 +116,7 @@ mod tests {
             });
             let forgotten = forgotten(
                 &Retention::parse(keep).unwrap().0,
-                &backups.into_iter().collect::<Vec<_>>(),
+                &backups.collect::<Vec<_>>(),
             );
             assert_eq!(forgotten, expected, "{keep} of {roles}");
         }

@@ -1,11 +1,14 @@
-//! restic's locks, which keep `restic prune` and a backup of Muster apart. The library has none.
+//! Takes and checks restic's locks, which keep a user's `restic prune` and Muster's jobs apart. The library has none.
 //!
-//! Muster ignores its own locks. Its prune deletes a pack a day after it has become unused, so its jobs do not endanger
-//! each other, and the lock of a job that was killed blocks no backup.
+//! A lock is a file in the repository, which a thread replaces regularly. A lock that was removed or has become too old
+//! is never renewed, and [`check_all`] then stops the job from writing an index or a snapshot.
+//!
+//! Muster ignores the locks of its own jobs. Its prune deletes a pack only a day after the pack has become unused, so
+//! its jobs do not endanger each other, and the lock of a job that was killed blocks no backup.
 
 use std::{
     io::Read,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     thread,
     time::Duration,
 };
@@ -26,18 +29,19 @@ use crate::{
 };
 
 /// Age at which restic calls a lock stale.
-const STALE: SignedDuration = SignedDuration::from_mins(30);
+const STALE_AGE: SignedDuration = SignedDuration::from_mins(30);
 const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
-/// Age after which a job no longer relies on its lock. The rest is a margin for the clocks.
-const VALID: SignedDuration = SignedDuration::from_mins(25);
-/// No host has this name. restic would take a lock of its own host for stale unless the process exists there.
+/// Age after which a job no longer relies on its lock. The difference to [`STALE_AGE`] allows for clocks that differ.
+const VALID_AGE_MAX: SignedDuration = SignedDuration::from_mins(25);
+/// The host name in Muster's locks, which no real host has. restic treats a lock from its own host as stale unless the
+/// lock's process exists there.
 const HOST: &str = "muster.invalid";
 /// First byte of a file that is compressed.
 const COMPRESSED: u8 = 2;
 const LOCK_BYTES_MAX: u64 = 1 << 16;
 
-/// The locks of this process. It exits without unwinding when it is cancelled.
-static HELD: Mutex<Vec<Arc<HeldLock>>> = Mutex::new(Vec::new());
+/// The locks of this process. They are listed here because a cancelled process exits without dropping them.
+static HELD_LOCKS: Mutex<Vec<Arc<HeldLock>>> = Mutex::new(Vec::new());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockMode {
@@ -65,10 +69,10 @@ struct HeldLock {
     file: Mutex<Option<(String, Timestamp)>>,
 }
 
-/// Is refreshed until it is dropped.
+/// A lock in a repository. It is refreshed until it is dropped.
 pub(crate) struct Lock(Arc<HeldLock>);
 
-/// The lock of another program that is in the way.
+/// The lock of another program that is in the way. The string says who holds it.
 #[derive(Debug)]
 pub(crate) struct Conflict(String);
 
@@ -84,6 +88,7 @@ impl Conflict {
 }
 
 impl Lock {
+    /// Takes a lock. The inner error is another program's lock, and the outer one is a failure of the store.
     pub(crate) fn acquire(
         store: &Arc<Store>,
         key: &MasterKey,
@@ -97,48 +102,56 @@ impl Lock {
         });
         let lock = Self(held);
         {
-            // A process that exits meanwhile finds the lock, and waits for its file.
-            let mut all = HELD.locked();
-            all.push(lock.0.clone());
+            // If another thread exits the process meanwhile, `release_all` finds this lock and waits for its file.
+            let mut locks = HELD_LOCKS.locked();
+            locks.push(lock.0.clone());
             let mut file = lock.0.file.locked();
-            drop(all);
-            // Of two programs that each write and then read, at least one sees the other.
+            drop(locks);
+            // The lock is written before the others are read. Of two programs that do so, at least one sees the other.
             *file = Some(lock.0.write()?);
         }
         if let Some(conflict) = lock.0.conflict()? {
             return Ok(Err(conflict));
         }
         let held = Arc::downgrade(&lock.0);
-        thread::spawn(move || {
-            while let Some(held) = {
-                thread::sleep(REFRESH_INTERVAL);
-                held.upgrade()
-            } {
-                held.refresh();
-            }
-        });
+        thread::spawn(move || refresh_until_dropped(&held));
         Ok(Ok(lock))
+    }
+}
+
+fn refresh_until_dropped(lock: &Weak<HeldLock>) {
+    loop {
+        thread::sleep(REFRESH_INTERVAL);
+        let Some(lock) = lock.upgrade() else {
+            return;
+        };
+        lock.refresh();
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
         self.0.release();
-        HELD.locked().retain(|held| !Arc::ptr_eq(held, &self.0));
+        HELD_LOCKS
+            .locked()
+            .retain(|held| !Arc::ptr_eq(held, &self.0));
     }
 }
 
-/// For a process that exits. No thread can take a lock afterwards.
+/// Releases all locks before the process exits. The list stays locked forever, so no thread can take another lock.
 pub(crate) fn release_all() {
-    let all = HELD.locked();
-    all.iter().for_each(|held| held.release());
-    std::mem::forget(all);
+    let locks = HELD_LOCKS.locked();
+    locks.iter().for_each(|held| held.release());
+    std::mem::forget(locks);
 }
 
 /// Fails if another program may have changed the repository, because a lock has become stale or was removed.
 pub(super) fn check_all(store: &Store) -> Result<()> {
-    let all = HELD.locked().clone();
-    for held in all.iter().filter(|held| std::ptr::eq(&*held.store, store)) {
+    let locks = HELD_LOCKS.locked().clone();
+    for held in locks
+        .iter()
+        .filter(|held| std::ptr::eq(&*held.store, store))
+    {
         // A refresh replaces the file only while it holds this guard.
         let file = held.file.locked();
         if !held.is_valid(file.as_ref())? {
@@ -155,6 +168,7 @@ impl HeldLock {
         format!("{}/locks", self.store.path)
     }
 
+    /// Writes a new lock file, and returns its path and its time.
     fn write(&self) -> Result<(String, Timestamp)> {
         let lock = LockFile {
             time: Timestamp::now(),
@@ -187,10 +201,11 @@ impl HeldLock {
         }
     }
 
-    /// Also removes the stale locks that jobs of Muster have left.
+    /// Returns the lock of another program that is in the way. Also removes the stale locks of Muster's own jobs.
     fn conflict(&self) -> Result<Option<Conflict>> {
         let objects = &self.store.objects;
-        // restic removes a lock after it has written the next one, which the list may lack.
+        // restic refreshes a lock by writing a new file and removing the old one. If a listed file has vanished, the
+        // list may lack its successor, so the search begins again.
         'list: loop {
             for (name, size) in objects.list(&self.directory())? {
                 // An interrupted upload can leave an empty file, which restic ignores too.
@@ -208,19 +223,19 @@ impl HeldLock {
                     }
                     continue 'list;
                 };
-                let Some(other) = self.decode(&bytes) else {
+                let Some(other_lock) = self.decode(&bytes) else {
                     return Ok(Some(Conflict(format!("by the unreadable file {path}"))));
                 };
-                let is_stale = Timestamp::now().duration_since(other.time) > STALE;
-                if other.hostname == HOST {
+                let is_stale = Timestamp::now().duration_since(other_lock.time) > STALE_AGE;
+                if other_lock.hostname == HOST {
                     if is_stale {
                         drop(objects.remove(&path));
                     }
-                } else if !is_stale && (other.exclusive || self.mode == LockMode::Exclusive) {
-                    let host = QuotedInput(&other.hostname);
+                } else if !is_stale && (other_lock.exclusive || self.mode == LockMode::Exclusive) {
+                    let host = QuotedInput(&other_lock.hostname);
                     return Ok(Some(Conflict(format!(
                         "by process {} on host {host}",
-                        other.pid
+                        other_lock.pid
                     ))));
                 }
             }
@@ -228,16 +243,17 @@ impl HeldLock {
         }
     }
 
+    /// Returns whether the lock file still exists and is recent enough.
     fn is_valid(&self, file: Option<&(String, Timestamp)>) -> Result<bool> {
         match file {
-            Some((path, time)) if Timestamp::now().duration_since(*time) < VALID => {
+            Some((path, time)) if Timestamp::now().duration_since(*time) < VALID_AGE_MAX => {
                 Ok(self.store.objects.read(path, None)?.is_some())
             }
             Some(_) | None => Ok(false),
         }
     }
 
-    /// A lock that was lost stays lost. After an error, the next refresh tries again.
+    /// Replaces the lock file with a new one. A lost lock stays lost. After an error, the next call tries again.
     fn refresh(&self) {
         let mut file = self.file.locked();
         if let Ok(next) = self.write() {
@@ -251,12 +267,12 @@ impl HeldLock {
     }
 
     fn release(&self) {
-        // The guard keeps a thread that exits the process waiting for the removal.
+        // The guard is held during the removal, so a thread that exits the process waits for it.
         let mut file = self.file.locked();
         self.remove(file.take());
     }
 
-    /// A lock that cannot be removed becomes stale.
+    /// Removes a lock file. A failure is ignored, because the lock then becomes stale by itself.
     fn remove(&self, file: Option<(String, Timestamp)>) {
         if let Some((path, _)) = file {
             drop(self.store.objects.remove(&path));

@@ -1,4 +1,8 @@
 //! A store at a server that speaks S3. The bucket must exist.
+//!
+//! Requests are signed in their URLs, which errors therefore never show. They name the bucket in the path until the
+//! server demands it in the host name. A request that fails for a transient reason is retried with a growing delay,
+//! until the job's retry timeout is over or another part of the job has failed. All methods block.
 
 mod rejection;
 #[cfg(test)]
@@ -30,32 +34,34 @@ use super::Objects;
 use crate::{JobError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the first request, which is small, and for the others. A pack needs 0.3 Mbit/s for its upload.
-/// A download only has to make progress within that time.
+/// Timeout of requests until the server has responded once. The first request is small.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout of later requests. The upload of a pack needs 0.3 Mbit/s to meet it. A download only has to make progress
+/// within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
-/// The delay between repetitions doubles from the first to the second value.
+/// Delay before the first retry. It doubles with each further retry, up to [`BACKOFF_MAX`].
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Maximum memory that a response gets before its body has arrived. It holds a pack.
+/// Maximum memory that is reserved for a response before its body has arrived. It is enough for a pack.
 const RESERVED_BYTES_MAX: u64 = 32 << 20;
 const SIGNATURE_VALIDITY: Duration = Duration::from_hours(2);
 const LIST_ROOT: &str = "<ListBucketResult";
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 pub(super) struct Bucket {
+    /// Makes URLs that have the bucket in their path.
     by_path: rusty_s3::Bucket,
-    /// `None` if the server has an IP address and no name.
+    /// Makes URLs that have the bucket in their host name. `None` if the server's URL has an IP address.
     by_host: Option<rusty_s3::Bucket>,
-    /// The server has rejected a request by path.
+    /// True once the server has rejected a request with the bucket in its path.
     needs_host: AtomicBool,
     credentials: Credentials,
     prefix: String,
     client: Client,
     runtime: Runtime,
     has_responded: AtomicBool,
-    /// Time for which a request is repeated. A server that has never responded gets only one repetition.
-    patience: Duration,
+    /// Time for which a request is retried. A server that has never responded gets only one retry.
+    retry_timeout: Duration,
     sleep: fn(Duration),
 }
 
@@ -69,7 +75,7 @@ enum Payload {
 
 enum Response {
     Success(Bytes),
-    /// Has the value of `Retry-After`, or zero.
+    /// The duration is the value of `Retry-After`, or zero.
     Rejected(Rejection, Duration),
 }
 
@@ -104,56 +110,65 @@ impl Bucket {
         name: &str,
         prefix: &str,
         credentials: &[u8],
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<Self> {
-        let S3Credentials {
-            key_id,
-            secret_key,
-            session_token,
-            region,
-        } = S3Credentials::parse(credentials).map_err(JobError::Other)?;
-        let make = || -> std::result::Result<Self, Box<dyn Error>> {
-            let url: Url = endpoint.parse()?;
-            let region = region
-                .or_else(|| region_of(&url))
-                .unwrap_or_else(|| "us-east-1".to_owned());
-            let bucket =
-                |style| rusty_s3::Bucket::new(url.clone(), style, name.to_owned(), region.clone());
-            Ok(Self {
-                client: builder(url.scheme() == "https").build()?,
-                by_path: bucket(UrlStyle::Path)?,
-                by_host: url
-                    .domain()
-                    .and_then(|_| bucket(UrlStyle::VirtualHost).ok()),
-                needs_host: AtomicBool::new(false),
-                credentials: match session_token {
-                    Some(token) => Credentials::new_with_token(key_id, secret_key, token),
-                    None => Credentials::new(key_id, secret_key),
-                },
-                prefix: prefix.to_owned(),
-                runtime: tokio::runtime::Builder::new_multi_thread()
-                    .worker_threads(1)
-                    .enable_all()
-                    .build()?,
-                has_responded: AtomicBool::new(false),
-                patience,
-                sleep: thread::sleep,
-            })
-        };
-        make().map_err(|error| {
+        let credentials = S3Credentials::parse(credentials).map_err(JobError::Other)?;
+        Self::build(endpoint, name, prefix, credentials, retry_timeout).map_err(|error| {
             JobError::Other(format!(
                 "{endpoint} cannot be used: {error}; check the store's URL"
             ))
         })
     }
 
-    fn failed(&self, what: &str) -> JobError {
+    fn build(
+        endpoint: &str,
+        name: &str,
+        prefix: &str,
+        credentials: S3Credentials,
+        retry_timeout: Duration,
+    ) -> std::result::Result<Self, Box<dyn Error>> {
+        let S3Credentials {
+            key_id,
+            secret_key,
+            session_token,
+            region,
+        } = credentials;
+        let url: Url = endpoint.parse()?;
+        let region = region
+            .or_else(|| region_of(&url))
+            .unwrap_or_else(|| "us-east-1".to_owned());
+        let bucket =
+            |style| rusty_s3::Bucket::new(url.clone(), style, name.to_owned(), region.clone());
+        Ok(Self {
+            client: builder(url.scheme() == "https").build()?,
+            by_path: bucket(UrlStyle::Path)?,
+            by_host: url
+                .domain()
+                .and_then(|_| bucket(UrlStyle::VirtualHost).ok()),
+            needs_host: AtomicBool::new(false),
+            credentials: match session_token {
+                Some(token) => Credentials::new_with_token(key_id, secret_key, token),
+                None => Credentials::new(key_id, secret_key),
+            },
+            prefix: prefix.to_owned(),
+            runtime: tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .enable_all()
+                .build()?,
+            has_responded: AtomicBool::new(false),
+            retry_timeout,
+            sleep: thread::sleep,
+        })
+    }
+
+    fn failed(&self, problem: &str) -> JobError {
         JobError::Other(format!(
-            "the store {} {what}",
+            "the store {} {problem}",
             self.by_path.base_url().as_str().trim_end_matches('/')
         ))
     }
 
+    /// Sends a request once, and reads the whole response.
     fn send(
         &self,
         method: &Method,
@@ -198,7 +213,8 @@ impl Bucket {
         })
     }
 
-    /// Returns `None` if the object or the range does not exist.
+    /// Sends a request, and retries it after transient failures. `signed` returns its URL. The result is `None` if the
+    /// object or the range does not exist.
     fn request(
         &self,
         method: &Method,
@@ -209,57 +225,65 @@ impl Bucket {
         let mut slept = Duration::ZERO;
         let mut backoff = BACKOFF_FIRST;
         loop {
-            let by_host = self
-                .by_host
-                .as_ref()
-                .filter(|_| self.needs_host.load(Ordering::Relaxed));
+            let needs_host = self.needs_host.load(Ordering::Relaxed);
+            let by_host = if needs_host {
+                self.by_host.as_ref()
+            } else {
+                None
+            };
             let url = signed(by_host.unwrap_or(&self.by_path));
-            let (what, delay) = match self.send(method, url, payload) {
+            let (problem, delay) = match self.send(method, url, payload) {
                 Ok(Response::Success(body)) => return Ok(Some(body)),
-                Ok(Response::Rejected(why, _)) if why.is_absent() && method != Method::PUT => {
+                Ok(Response::Rejected(rejection, _))
+                    if rejection.is_absent() && method != Method::PUT =>
+                {
                     return Ok(None);
                 }
-                Ok(Response::Rejected(why, _))
-                    if why.demands_virtual_host()
+                Ok(Response::Rejected(rejection, _))
+                    if rejection.demands_virtual_host()
                         && by_host.is_none()
                         && self.by_host.is_some() =>
                 {
                     self.needs_host.store(true, Ordering::Relaxed);
                     continue;
                 }
-                Ok(Response::Rejected(why, delay)) => (
-                    why.explain(method),
-                    why.may_pass().then_some(delay.max(backoff)),
+                Ok(Response::Rejected(rejection, delay)) => (
+                    rejection.explain(method),
+                    rejection.is_transient().then_some(delay.max(backoff)),
                 ),
                 Err(error) => {
-                    let may_pass = slept.is_zero() || self.has_responded.load(Ordering::Relaxed);
-                    (unreachable(&*error), may_pass.then_some(backoff))
+                    let is_transient =
+                        slept.is_zero() || self.has_responded.load(Ordering::Relaxed);
+                    (
+                        describe_unreachable(&*error),
+                        is_transient.then_some(backoff),
+                    )
                 }
             };
-            // A request that took long to fail still gets one repetition.
+            let Some(delay) = delay else {
+                return Err(self.failed(&problem));
+            };
+            // The time of the first attempt does not count, so a request that took long to fail still gets one retry.
             let spent = if slept.is_zero() {
-                slept
+                Duration::ZERO
             } else {
                 began.elapsed().max(slept)
             };
-            match delay
-                .filter(|delay| spent + *delay <= self.patience && super::first_error().is_none())
-            {
-                Some(delay) => {
-                    (self.sleep)(delay);
-                    slept = slept + delay;
-                    backoff = BACKOFF_MAX.min(backoff * 2);
-                }
-                None => return Err(self.failed(&what)),
+            if spent + delay > self.retry_timeout || super::first_error().is_some() {
+                return Err(self.failed(&problem));
             }
+            (self.sleep)(delay);
+            slept += delay;
+            backoff = BACKOFF_MAX.min(backoff * 2);
         }
     }
 
+    /// Lists the objects with this prefix, and passes each page of the result to `on_page`.
     fn list_pages(
         &self,
         prefix: &str,
         delimiter: Option<&str>,
-        mut take: impl FnMut(&ListObjectsV2Response),
+        mut on_page: impl FnMut(&ListObjectsV2Response),
     ) -> Result<()> {
         let mut token = None::<String>;
         loop {
@@ -278,7 +302,7 @@ impl Bucket {
             let page = parse_list(&body.unwrap_or_default());
             let page = page
                 .ok_or_else(|| self.failed("does not respond like an S3 server; check the URL"))?;
-            take(&page);
+            on_page(&page);
             token = page.next_continuation_token;
             if token.is_none() {
                 return Ok(());
@@ -295,7 +319,8 @@ fn last_part(key: &str) -> String {
     key.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// The library demands Amazon's namespace. Google has another, and some servers have none.
+/// Parses a listing after replacing its XML namespace. The parser demands Amazon's, but Google has another, and some
+/// servers have none.
 fn parse_list(body: &[u8]) -> Option<ListObjectsV2Response> {
     let document = String::from_utf8_lossy(body);
     let (attributes, rest) = document.split_once(LIST_ROOT)?.1.split_once('>')?;
@@ -303,7 +328,7 @@ fn parse_list(body: &[u8]) -> Option<ListObjectsV2Response> {
     ListObjectsV2::parse_response(&format!("{LIST_ROOT} xmlns=\"{NAMESPACE}\"{end}{rest}")).ok()
 }
 
-fn unreachable(error: &(dyn Error + 'static)) -> String {
+fn describe_unreachable(error: &(dyn Error + 'static)) -> String {
     let cause = std::iter::successors(Some(error), |&error| error.source())
         .last()
         .unwrap_or(error);
@@ -314,21 +339,23 @@ fn unreachable(error: &(dyn Error + 'static)) -> String {
 
 impl Objects for Bucket {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
-        let mut found = Vec::new();
+        let mut listed = Vec::new();
         self.list_pages(&format!("{directory}/"), None, |page| {
             let objects = page.contents.iter();
-            found.extend(objects.map(|one| (last_part(&one.key), one.size.unwrap_or_default())));
+            listed.extend(
+                objects.map(|object| (last_part(&object.key), object.size.unwrap_or_default())),
+            );
         })?;
-        Ok(found)
+        Ok(listed)
     }
 
     fn directories(&self, prefix: &str) -> Result<Vec<String>> {
-        let mut found = Vec::new();
+        let mut names = Vec::new();
         self.list_pages(prefix, Some("/"), |page| {
             let prefixes = page.common_prefixes.iter();
-            found.extend(prefixes.map(|one| last_part(one.prefix.trim_end_matches('/'))));
+            names.extend(prefixes.map(|common| last_part(common.prefix.trim_end_matches('/'))));
         })?;
-        Ok(found)
+        Ok(names)
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {

@@ -1,4 +1,6 @@
-//! What an S3 server's error means, and what to do about it. Pure.
+//! Interprets the error response of an S3 server: whether to retry the request, and what to tell the user.
+//!
+//! This module is pure. Whatever the server sends, the message is one short line without control characters.
 
 use reqwest::{Method, StatusCode};
 
@@ -52,38 +54,41 @@ impl Rejection {
         }
     }
 
+    /// Returns whether the object or the requested range does not exist.
     pub(super) fn is_absent(&self) -> bool {
         matches!(self.code.as_str(), "NoSuchKey" | "InvalidRange")
     }
 
     /// Returns whether the server wants the bucket in the host name. S3 has no code for that.
     pub(super) fn demands_virtual_host(&self) -> bool {
-        let said = format!("{} {}", self.code, self.message)
+        let text = format!("{} {}", self.code, self.message)
             .to_lowercase()
             .replace([' ', '-'], "");
         ["virtualhost", "pathstyle", "secondleveldomain"]
             .iter()
-            .any(|word| said.contains(word))
+            .any(|word| text.contains(word))
     }
 
     fn is_full(&self) -> bool {
         self.status == StatusCode::INSUFFICIENT_STORAGE || self.code.contains("Quota")
     }
 
-    /// Returns whether a repetition may succeed.
-    pub(super) fn may_pass(&self) -> bool {
-        let is_busy = self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED
-            || matches!(
-                self.status,
-                StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT
-            )
-            || matches!(self.code.as_str(), "RequestTimeout" | "BadDigest");
-        is_busy && !self.is_full()
+    /// Returns whether a retry may succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        let is_server_error =
+            self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED;
+        let is_busy = matches!(
+            self.status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT
+        );
+        let has_failed_in_transit = matches!(self.code.as_str(), "RequestTimeout" | "BadDigest");
+        (is_server_error || is_busy || has_failed_in_transit) && !self.is_full()
     }
 
-    /// Returns the rest of a sentence about the store.
+    /// Returns the rest of a sentence that begins with the store's name: the problem, the server's reason, and the next
+    /// step.
     pub(super) fn explain(&self, method: &Method) -> String {
-        let (what, next) = match self.code.as_str() {
+        let (problem, next_step) = match self.code.as_str() {
             "NoSuchBucket" => ("does not exist", "create the bucket, or check the URL"),
             "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken" => (
                 "rejects the credentials",
@@ -111,16 +116,16 @@ impl Rejection {
                 "denies access",
                 "check the account's limits, the rights of the credentials, and this host's clock",
             ),
-            _ if self.may_pass() => ("is unavailable", "check the server, and try again later"),
+            _ if self.is_transient() => ("is unavailable", "check the server, and try again later"),
             _ => ("rejects a request", "check the server and the URL"),
         };
-        let said = match self.code.as_str() {
+        let status = match self.code.as_str() {
             "" => self.status.to_string(),
             code => format!("{} {code}", self.status.as_u16()),
         };
         match self.message.trim_end_matches('.') {
-            "" => format!("{what} ({said}); {next}"),
-            message => format!("{what} ({said}: {message}); {next}"),
+            "" => format!("{problem} ({status}); {next_step}"),
+            message => format!("{problem} ({status}: {message}); {next_step}"),
         }
     }
 }
@@ -133,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_sentence_has_the_servers_reason_and_the_next_step() {
-        for (status, code, message, sentence, may_pass) in [
+        for (status, code, message, sentence, is_transient) in [
             (
                 403,
                 "AccessDenied",
@@ -163,7 +168,7 @@ mod tests {
             let rejection = Rejection::read(StatusCode::from_u16(status).unwrap(), body.as_bytes());
             let said = rejection.explain(&Method::PUT);
             assert!(said.contains(sentence), "{said}");
-            assert_eq!(rejection.may_pass(), may_pass, "{said}");
+            assert_eq!(rejection.is_transient(), is_transient, "{said}");
         }
     }
 

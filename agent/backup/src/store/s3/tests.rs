@@ -35,7 +35,7 @@ fn server(responses: Vec<(&'static str, &'static str)>) -> (SocketAddr, mpsc::Re
     (address, received)
 }
 
-fn bucket(address: SocketAddr, patience: Duration) -> Bucket {
+fn bucket(address: SocketAddr, retry_timeout: Duration) -> Bucket {
     let endpoint = format!("http://s3.test:{}", address.port());
     let keys = b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b";
     let client = builder(false).no_proxy();
@@ -45,7 +45,7 @@ fn bucket(address: SocketAddr, patience: Duration) -> Bucket {
     Bucket {
         client: client.build().unwrap(),
         sleep: |delay| SLEPT.set(SLEPT.get() + delay),
-        ..Bucket::new(&endpoint, "pail", "prod/", keys, patience).unwrap()
+        ..Bucket::new(&endpoint, "pail", "prod/", keys, retry_timeout).unwrap()
     }
 }
 
@@ -60,13 +60,13 @@ const OK: (&str, &str) = ("200 OK", "content");
 #[test]
 fn an_operation_outlasts_ten_minutes_of_503_from_its_first_request_on() {
     let (address, _) = server([vec![BUSY; 25], vec![OK]].concat());
-    let read = bucket(address, crate::store::PATIENCE_OF_OPERATION).read("config", None);
+    let read = bucket(address, crate::store::OPERATION_RETRY_TIMEOUT).read("config", None);
     assert_eq!(read.unwrap().unwrap(), "content");
     assert!(SLEPT.get() > Duration::from_mins(10));
 }
 
 #[test]
-fn the_servers_delay_is_kept_until_the_patience_is_over() {
+fn the_servers_delay_is_kept_until_the_timeout_is_over() {
     let (address, requests) = server(vec![("429 Busy\r\nRetry-After: 40", BUSY.1); 3]);
     let failed = bucket(address, Duration::from_secs(100)).read("config", None);
     assert!(
