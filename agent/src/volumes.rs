@@ -1,4 +1,12 @@
-//! The named volumes of this node as the managers see them: claims of pinned volumes, surveys and removals.
+//! The named volumes of this node: claims of pinned volumes, surveys, removals, and the jobs that copy data.
+//!
+//! A task's actor calls [`Volumes::claim_all`] to make sure that the engine has the data that the managers expect. The
+//! managers' requests arrive through the session at [`Volumes::respond`].
+//!
+//! The managers decide which generation of a volume is current. A claim compares their decision with the marker that is
+//! stored [beside the data](directory), and fails if the node has other data than the claim expects. A claim that
+//! replaces data sets the present files aside as [former data](former), and never deletes them. The node runs one claim
+//! at a time.
 
 mod aliases;
 mod compose;
@@ -57,14 +65,14 @@ use crate::{
 pub(crate) struct Volumes {
     executor: Arc<dyn Executor>,
     containers: Arc<ContainerDirectory>,
-    /// Held during a claim.
+    /// Held during a claim, and during other changes that must not overlap with one.
     claiming: Arc<Mutex<()>>,
-    /// Held while a task joins those that may write.
+    /// Held while a task is added to the tasks that may write. See [`Self::admit_start`].
     admitting: Arc<std::sync::Mutex<()>>,
     sizes: Sizes,
-    /// Held during a scan for other writers.
+    /// The latest scan for other writers. The lock is held during a scan.
     latest_scan: Arc<Mutex<Option<writer_checks::Scan>>>,
-    /// Of the latest scan for a survey.
+    /// The result of the latest scan that a survey has started.
     surveyed_writers: Arc<std::sync::Mutex<Option<Arc<writers::Writers>>>>,
     on_host: HostVolumes,
     compose: compose::ComposeRecord,
@@ -111,6 +119,8 @@ impl Volumes {
         Ok(())
     }
 
+    /// Makes sure that this node has the data that the claim expects. A missing volume is created with `options`,
+    /// unless the claim expects data in it.
     async fn claim(&self, claim: &Claim, options: &VolumeOptions) -> Result<()> {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
@@ -129,11 +139,11 @@ impl Volumes {
         };
         let Some(data) = volume.data else {
             // A first task may meet a volume that somebody has just created with a driver.
-            let is_first = matches!(
+            let is_first_task = matches!(
                 claim.content,
                 ExpectedContent::New | ExpectedContent::Existing
             );
-            return if is_first {
+            return if is_first_task {
                 Ok(())
             } else {
                 Err(rejected(claim, VolumeRejection::Missing))
@@ -149,7 +159,8 @@ impl Volumes {
         .await
     }
 
-    /// Returns the former data that the claim makes the current data. `volume recover` names it as an upload.
+    /// Returns the former data that this claim recovers, if there is any. `muster volume recover` claims former data as
+    /// if it were an upload with the same id.
     async fn recovered_by(
         &self,
         store: &dyn VolumeStore,
@@ -158,10 +169,13 @@ impl Volumes {
         let ExpectedContent::Imported(id) = claim.content else {
             return Ok(None);
         };
-        let found = self.find_former(store, &claim.name, id).await?;
-        Ok(found.map(|place| (id, place)))
+        let former = self.find_former(store, &claim.name, id).await?;
+        Ok(former.map(|place| (id, place)))
     }
 
+    /// Carries out a claim on the volume's files. `is_new` is true if the engine has just created the volume.
+    ///
+    /// The blocking thread owns the `claiming` guard, so the lock stays held even if the caller is cancelled.
     async fn claim_directory(
         &self,
         claiming: OwnedMutexGuard<()>,
@@ -170,30 +184,31 @@ impl Volumes {
         is_new: bool,
         recovered: Option<(UploadId, FormerPlace)>,
     ) -> Result<()> {
-        let present = directory.clone();
-        let wanted = claim.clone();
-        // A container follows its directory to the former data, which is deleted some day.
-        if blocking(move || present.is_replaced_by(&wanted)).await? {
+        let replaces_data = {
+            let directory = directory.clone();
+            let claim = claim.clone();
+            blocking(move || directory.is_replaced_by(&claim)).await?
+        };
+        // A running container keeps its directory when that is renamed. It would write to former data, which is
+        // eventually deleted.
+        if replaces_data {
             let volume = [(claim.name.clone(), claim.storage.clone())];
             self.check_writers(&volume, Purpose::Replacement).await?;
         }
-        let wanted = claim.clone();
-        let claimed = blocking(move || {
+        let owned_claim = claim.clone();
+        let result = blocking(move || {
             let _claiming = claiming;
             if let Some((id, place)) = recovered {
-                directory.stage(&place.path(), id)?;
-                if let FormerPlace::Removed(item) = place {
-                    // A record without its files expires by itself.
-                    let _stays = item.delete();
-                }
+                stage_recovered(&directory, id, place)?;
             }
-            directory.claim(&wanted, is_new)
+            directory.claim(&owned_claim, is_new)
         });
-        claimed
+        result
             .await?
             .map_err(|rejection| rejected(claim, rejection))
     }
 
+    /// Carries out the claim of a volume whose data is on a path or a device of this host.
     async fn claim_on_host(
         &self,
         store: &dyn VolumeStore,
@@ -207,8 +222,8 @@ impl Volumes {
                 driver_options: driver_options.clone(),
                 ..options.clone()
             };
-            let found = store.create(&claim.name, &options).await?.storage;
-            if found.as_ref().map(HostStorage::path) != Some(storage.path()) {
+            let engine_storage = store.create(&claim.name, &options).await?.storage;
+            if engine_storage.as_ref().map(HostStorage::path) != Some(storage.path()) {
                 return Err(ExecutorError::Rejected(format!(
                     "volume {} exists on this node with other options, and is not on {}; give the \
                      new volume another name",
@@ -220,7 +235,7 @@ impl Volumes {
         let directory = match self.open_on_host(store, &claim.name, storage).await {
             Ok(directory) => directory,
             Err(error) if claim.content.replaces_data() => return Err(error),
-            // The task needs no access of the daemon.
+            // The task can use the storage even if the daemon cannot open it.
             Err(_) => match self.find_on_host(&claim.name, storage).await? {
                 Some(directory) => directory,
                 None => return Ok(()),
@@ -232,6 +247,7 @@ impl Volumes {
             .await
     }
 
+    /// Returns the directory of storage on this host without mounting a device. `None` if the path is unusable.
     async fn find_on_host(
         &self,
         name: &str,
@@ -243,6 +259,7 @@ impl Volumes {
         blocking(move || on_host.find(&name, &storage).ok()).await
     }
 
+    /// Returns the directory of storage on this host. Mounts a device unless the engine has already mounted it.
     async fn open_on_host(
         &self,
         store: &dyn VolumeStore,
@@ -276,7 +293,8 @@ impl Volumes {
         }
     }
 
-    /// The same, but it mounts no device, and passes over storage of the host that it cannot use.
+    /// Returns the files of a volume like [`Self::open`], but mounts no device. Storage of the host that the daemon
+    /// cannot use gives `None` instead of an error.
     async fn find(&self, store: &dyn VolumeStore, name: &str) -> Result<Option<VolumeDirectory>> {
         match self.on_host.storage(name) {
             Some(storage) => self.find_on_host(name, &storage).await,
@@ -284,7 +302,8 @@ impl Volumes {
         }
     }
 
-    /// The same as [`Self::open`], to write other data beside them. It creates a plain volume.
+    /// Returns the files of a volume like [`Self::open`], for a caller that writes a replacement beside them. Creates a
+    /// plain volume that is missing, and fails if the present data cannot be replaced.
     async fn open_to_replace(
         &self,
         store: &dyn VolumeStore,
@@ -292,8 +311,10 @@ impl Volumes {
         options: &VolumeOptions,
     ) -> Result<Option<VolumeDirectory>> {
         match self.on_host.storage(name) {
-            None if !is_path(name) => _ = store.create(name, options).await?,
-            // Its disk may not be mounted.
+            None if !is_path(name) => {
+                store.create(name, options).await?;
+            }
+            // The path is not created, because its disk may just not be mounted.
             Some(storage @ HostStorage::Volume(_))
                 if storage.file_system().is_none()
                     && !std::path::Path::new(storage.path()).exists() =>
@@ -320,12 +341,12 @@ impl Volumes {
         copy: Option<PathBuf>,
     ) -> Result<()> {
         let storage = self.on_host.storage(name);
-        let shown = storage.map_or_else(
+        let shown_path = storage.map_or_else(
             || directory.data().display().to_string(),
             |storage| storage.path().to_owned(),
         );
         let directory = directory.clone();
-        let checked = blocking(move || directory.check_swap(&shown, copy.as_deref()));
+        let checked = blocking(move || directory.check_swap(&shown_path, copy.as_deref()));
         checked.await?.map_err(ExecutorError::Rejected)
     }
 
@@ -353,24 +374,28 @@ impl Volumes {
             Some(Request::Survey(survey)) => self
                 .survey(survey)
                 .await
-                .inspect(|found| jobs.remove_stale_scratch(found)),
+                .inspect(|volumes| jobs.remove_stale_scratch(volumes)),
             Some(Request::Remove(remove)) => self.remove(remove).await.map(|()| Vec::new()),
-            Some(Request::ListFormer(query)) => self.list_former(query).await.map(|found| {
-                former = found;
+            Some(Request::ListFormer(query)) => self.list_former(query).await.map(|items| {
+                former = items;
                 Vec::new()
             }),
             Some(Request::KeepImageVolumes(request)) => {
                 kept = self.keep_image_volumes(&request.task_ids).await;
                 Ok(Vec::new())
             }
-            Some(Request::FindProject(query)) => self.find_project(query).await.map(|found| {
-                project = Some(found);
-                Vec::new()
-            }),
-            Some(Request::InspectImage(spec)) => self.inspect_image(*spec).await.map(|found| {
-                image = found;
-                Vec::new()
-            }),
+            Some(Request::FindProject(query)) => {
+                self.find_project(query).await.map(|compose_project| {
+                    project = Some(compose_project);
+                    Vec::new()
+                })
+            }
+            Some(Request::InspectImage(spec)) => {
+                self.inspect_image(*spec).await.map(|declarations| {
+                    image = declarations;
+                    Vec::new()
+                })
+            }
             None => Err(ExecutorError::Rejected(
                 "its muster is too old for this; upgrade it".to_owned(),
             )),
@@ -391,6 +416,21 @@ impl Volumes {
     }
 }
 
+/// Turns recovered former data into the upload with this id, which the claim then puts in place. Blocks.
+fn stage_recovered(
+    directory: &VolumeDirectory,
+    id: UploadId,
+    place: FormerPlace,
+) -> io::Result<()> {
+    directory.stage(&place.path(), id)?;
+    if let FormerPlace::Removed(item) = place {
+        // A failure is ignored, because a record without its files expires by itself.
+        let _ = item.delete();
+    }
+    Ok(())
+}
+
+/// Returns the options of the task's first mount of this volume.
 fn options_of(assignment: &Assignment, volume: &str) -> Option<VolumeOptions> {
     let mut mounts = assignment.template.spec.container.mounts.iter();
     mounts.find_map(|mount| match &mount.source {
@@ -399,6 +439,7 @@ fn options_of(assignment: &Assignment, volume: &str) -> Option<VolumeOptions> {
     })
 }
 
+/// Turns the rejection of a claim into a message that names the next step.
 fn rejected(Claim { name, storage, .. }: &Claim, rejection: VolumeRejection) -> ExecutorError {
     let path = storage.as_ref().map_or(name.as_str(), HostStorage::path);
     ExecutorError::Rejected(match rejection {
@@ -424,13 +465,14 @@ fn rejected(Claim { name, storage, .. }: &Claim, rejection: VolumeRejection) -> 
              `muster volume inspect --pretty {name}` shows the next step"
         ),
         VolumeRejection::Disk(error) => {
-            format!("volume {name} cannot be prepared: {}", of_disk(&error))
+            format!("volume {name} cannot be prepared: {}", disk_error(&error))
         }
     })
 }
 
-fn of_disk(error: &io::Error) -> ExecutorError {
-    let next = match error.kind() {
+/// Adds the next step to the message of a file system error.
+fn disk_error(error: &io::Error) -> ExecutorError {
+    let next_step = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on the node's disk",
         io::ErrorKind::PermissionDenied
         | io::ErrorKind::ReadOnlyFilesystem
@@ -440,9 +482,10 @@ fn of_disk(error: &io::Error) -> ExecutorError {
         }
         _ => "check the node's disk",
     };
-    ExecutorError::Failed(format!("{error}; {next}"))
+    ExecutorError::Failed(format!("{error}; {next_step}"))
 }
 
+/// Runs blocking work on another thread. The work goes on even if the caller is cancelled.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await

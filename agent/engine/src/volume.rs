@@ -1,5 +1,11 @@
-//! Fills an empty volume. As with Docker, it gets what the image has at its target, with owner and mode.
-//! Processes that do not run as root could not write to it otherwise.
+//! Fills an empty volume with what the image has at the mount's target, as Docker Engine does.
+//!
+//! The shim calls [`fill`] while it prepares a container's mounts. The volume also gets the owner and the mode of the
+//! image's directory, because a process that does not run as root could otherwise not write to it.
+//!
+//! A volume that already has files gets no new copy. The copy is made in a directory inside the volume, which is
+//! renamed when it is complete. Its entries are then moved up one by one. It cannot replace the whole volume, because
+//! another container may have that mounted.
 
 use std::{
     fs::{self, File},
@@ -15,18 +21,18 @@ use rustix::{
     io::Errno,
 };
 
-/// Directories in the volume with a copy that is being made, and with a complete one. Another container may
-/// have the volume mounted, so the copy cannot take the place of the whole volume. The name of the first ends
-/// with that of its host, because locks do not reach the other hosts of a network file system.
-const PARTIAL: &str = ".muster-copying-";
+/// Prefix of the directory with a copy that is being made. The name of the host follows, because locks do not reach the
+/// other hosts of a network file system.
+const PARTIAL_PREFIX: &str = ".muster-copying-";
+/// Name of the directory with a complete copy.
 const COMPLETE: &str = ".muster-copied";
 /// Age at which the partial copy of another host counts as abandoned.
-const COPY_MAX: Duration = Duration::from_secs(3600);
+const PARTIAL_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Copies `target`, a directory of the image below `root`, into the volume if that is empty. The next call
 /// completes or discards the work of a call that was interrupted.
 ///
-/// Containers can change the volume meanwhile, so no path in it is followed.
+/// Containers can change the volume meanwhile, so no symbolic link in it is followed.
 pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
     let Some(source) = source(root, target)? else {
         return Ok(());
@@ -34,7 +40,7 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
     // Two containers may start with the volume at once. Some network file systems have no locks.
     let lock = File::open(volume)?;
     let _ = lock.lock();
-    let partial = volume.join(own_partial());
+    let partial = volume.join(local_partial_name());
     let complete = volume.join(COMPLETE);
     if is_empty(volume, Some(&partial))? {
         fs::DirBuilder::new().mode(0o700).create(&partial)?;
@@ -47,53 +53,60 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
         }
         copied?;
     }
-    let copy = handle(&lock, COMPLETE.as_ref()).ok();
-    let Some(copy) = copy.filter(|copy| copy.metadata().is_ok_and(|found| found.is_dir())) else {
+    let Ok(copy) = handle(&lock, COMPLETE.as_ref()) else {
         return Ok(());
     };
+    if !copy.metadata().is_ok_and(|stat| stat.is_dir()) {
+        return Ok(());
+    }
     // Another host may move the same entries.
-    let unless_gone = |result: io::Result<()>| {
-        result.or_else(|error| {
-            if error.kind() == io::ErrorKind::NotFound {
-                Ok(())
-            } else {
-                Err(error)
-            }
-        })
-    };
     for entry in fs::read_dir(path_of(&copy))? {
         let entry = entry?;
-        unless_gone(fs::rename(entry.path(), volume.join(entry.file_name())))?;
+        ignore_not_found(fs::rename(entry.path(), volume.join(entry.file_name())))?;
     }
     let metadata = FileMetadata::read(&source, &source.metadata()?)?;
-    // The final slash makes it a directory, not a link to one.
+    // With a final slash, the path in `/proc` names the directory and not the link to it.
     let mut root = Destination::new(&path_of(&lock).join(""))?.with_optional_attributes();
     root.change(Path::new(""), EntryChange::SetMetadata(&metadata))?;
-    unless_gone(fs::remove_dir(&complete))
+    ignore_not_found(fs::remove_dir(&complete))
 }
 
-fn own_partial() -> String {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Returns the name of this host's partial copy.
+fn local_partial_name() -> String {
     format!(
-        "{PARTIAL}{}",
+        "{PARTIAL_PREFIX}{}",
         nix::unistd::gethostname()
             .unwrap_or_default()
             .to_string_lossy()
     )
 }
 
-/// Returns whether the volume has nothing but partial copies. Removes `interrupted` and abandoned ones.
-fn is_empty(volume: &Path, interrupted: Option<&Path>) -> io::Result<bool> {
+/// Returns whether the volume has nothing but partial copies. If `local_partial` is set, it also removes that copy,
+/// which an interrupted call has left, and the abandoned copies of other hosts.
+fn is_empty(volume: &Path, local_partial: Option<&Path>) -> io::Result<bool> {
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
-        if !entry.file_name().to_string_lossy().starts_with(PARTIAL) {
+        if !entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(PARTIAL_PREFIX)
+        {
             return Ok(false);
         }
         let age = entry
             .metadata()
             .ok()
-            .and_then(|found| found.modified().ok()?.elapsed().ok());
-        if interrupted
-            .is_some_and(|own| own == entry.path() || age.is_some_and(|age| age > COPY_MAX))
+            .and_then(|stat| stat.modified().ok()?.elapsed().ok());
+        let is_abandoned = age.is_some_and(|age| age > PARTIAL_AGE_MAX);
+        if let Some(local_partial) = local_partial
+            && (local_partial == entry.path() || is_abandoned)
         {
             fs::remove_dir_all(entry.path())?;
         }
@@ -101,7 +114,7 @@ fn is_empty(volume: &Path, interrupted: Option<&Path>) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Opens the image's directory, whatever links lead to it.
+/// Opens the image's directory at `target`, or returns `None` if there is none. Links are resolved inside the image.
 fn source(root: &Path, target: &str) -> io::Result<Option<File>> {
     let root = File::open(root)?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -113,14 +126,17 @@ fn source(root: &Path, target: &str) -> io::Result<Option<File>> {
     }
 }
 
+/// Copies the entries below `source` into the directory `target`.
 fn copy_below(source: &File, target: &Path) -> io::Result<()> {
     let mut copy = Destination::new(target)?.with_optional_attributes();
     walk(source, &[], &mut |step| match step {
         WalkStep::Enter(entry) | WalkStep::Leave(entry) if entry.path == Path::new("") => Ok(()),
         WalkStep::Enter(entry) => {
-            // Some network file systems have no hard links.
-            let first = entry.first_name.as_deref();
-            if first.is_some_and(|first| copy.change(entry.path, EntryChange::Link(first)).is_ok())
+            // If the link fails, the file is copied again. Some network file systems have no hard links.
+            if let Some(first_name) = entry.first_name.as_deref()
+                && copy
+                    .change(entry.path, EntryChange::Link(first_name))
+                    .is_ok()
             {
                 return Ok(());
             }
@@ -136,7 +152,7 @@ fn copy_below(source: &File, target: &Path) -> io::Result<()> {
     })
 }
 
-/// Holes stay holes.
+/// Copies the content of a file, and preserves its holes.
 fn copy_content(mut from: &File, mut to: &File) -> io::Result<()> {
     let mut end = 0;
     loop {
@@ -172,7 +188,7 @@ mod tests {
             lchown(root.join("srv/data"), Some(70), Some(71)).unwrap();
         }
         // An image without the target came first, and then a copy was interrupted.
-        fs::create_dir_all(volume.join(own_partial()).join("below")).unwrap();
+        fs::create_dir_all(volume.join(local_partial_name()).join("below")).unwrap();
         fill(&volume, &root, "/missing").unwrap();
         fill(&volume, &root, "/data").unwrap();
         assert_eq!(fs::read_dir(&volume).unwrap().count(), 2);
@@ -193,7 +209,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let [root, volume, outside] =
             ["root", "volume", "outside"].map(|name| home.path().join(name));
-        let of_other = volume.join(format!("{PARTIAL}other-host"));
+        let of_other = volume.join(format!("{PARTIAL_PREFIX}other-host"));
         for directory in [&root.join("data/below"), &of_other, &outside] {
             fs::create_dir_all(directory).unwrap();
         }

@@ -1,5 +1,8 @@
-//! Named volumes of an engine. Both engines keep the files of a volume in a directory whose parent belongs to this
-//! volume alone, and remove the parent with the volume.
+//! The interface to the named volumes of an engine, which [`crate::volumes`] uses.
+//!
+//! Both engines keep the files of a plain volume in a directory whose parent belongs to this volume alone, and remove
+//! that parent with the volume. Muster relies on this to keep markers and former data beside the files. An engine knows
+//! nothing about generations.
 
 use std::{
     collections::BTreeMap,
@@ -24,10 +27,13 @@ pub struct NamedVolume {
     pub has_plugin: bool,
 }
 
+/// A writable mount of a running container that is not a task of this node.
 #[derive(Clone, Debug)]
 pub struct ForeignMount {
     pub container_id: ContainerId,
+    /// The name of the container.
     pub container: String,
+    /// The name of the mounted volume. `None` for a bind mount.
     pub volume: Option<String>,
     pub source: PathBuf,
     /// The volume has another driver than `local`.
@@ -40,7 +46,7 @@ pub fn is_unnamed(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns the file beside the `data` of an unnamed volume that says that it outlives its container.
+/// Returns the path of a file beside the `data` of an unnamed volume. If it exists, the volume outlives its container.
 #[must_use]
 pub fn kept_record(data: &Path) -> PathBuf {
     data.with_file_name("muster.kept")
@@ -48,16 +54,16 @@ pub fn kept_record(data: &Path) -> PathBuf {
 
 #[async_trait]
 pub trait VolumeStore: Send + Sync {
-    /// Docker Engine also lists [unnamed volumes](is_unnamed).
+    /// Lists the volumes. Docker Engine also lists [unnamed volumes](is_unnamed).
     async fn list(&self) -> Result<Vec<NamedVolume>>;
 
     async fn find(&self, name: &str) -> Result<Option<NamedVolume>>;
 
-    /// Changes nothing if the volume exists.
+    /// Creates a volume. If it exists, it is returned unchanged, even if it has other options.
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
 
-    /// Returns what the running containers that are no tasks of this node may write to. They include those of a node
-    /// that this host was before its data directory was damaged.
+    /// Returns the writable mounts of the running containers that are not tasks of this node. Those include the tasks
+    /// from an earlier membership of this host, as are left after its data directory was damaged.
     async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>>;
 
     /// Returns the engine's socket if Docker Compose can use the same engine.
@@ -70,18 +76,18 @@ pub trait VolumeStore: Send + Sync {
         true
     }
 
-    /// Returns the directory for removed data, which is on the file system of the volumes. It may not exist yet.
-    /// Without `creates`, the result is `None` if the engine would have to create something for it.
+    /// Returns the directory for removed data, which is on the same file system as the volumes. The directory may not
+    /// exist yet. If the engine first has to create something for it and `creates` is false, the result is `None`.
     async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>>;
 
     /// Makes the volumes that have no name in the spec outlive the task's container, which keeps running. Returns their
-    /// names by their targets. A second call returns the same, until the spec has them.
+    /// names by their targets. Further calls return the same names, until the spec mounts these volumes.
     async fn keep_image_volumes(
         &self,
         assignment: &Assignment,
         container: &ContainerId,
     ) -> Result<BTreeMap<String, String>>;
 
-    /// Rejected while a container has the volume.
+    /// Removes a volume with its files. It is rejected while a container uses the volume.
     async fn remove(&self, name: &str) -> Result<()>;
 }

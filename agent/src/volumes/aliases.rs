@@ -1,8 +1,11 @@
-//! Holds back a task whose mount resolves to the directory of another stack's writer on this node.
+//! Delays the start of a task whose mount leads to files that another stack writes to on this node.
 //!
-//! The managers compare names. Only a node sees that two different names lead to the same files, through a link, a
-//! second mount of a disk, or the path of a volume's directory. It does not judge names that the managers have
-//! compared, so writers that they have admitted together keep starting.
+//! The managers compare the names of volumes and paths. Only a node can see that two different names are aliases, which
+//! lead to the same files through a symbolic link, a second mount of a disk, or the path of a volume's directory. A
+//! task's actor calls [`Volumes::admit_start`] for this check.
+//!
+//! Mounts whose names overlap are never reported here. The managers have already compared those, so writers that they
+//! have admitted together can always start.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
@@ -20,11 +23,11 @@ use super::{
 };
 use crate::executor::{ExecutorError, Result};
 
-/// Time for which a service keeps its files while its task is due to start again. Otherwise a task that waits would
-/// take them over at each update, crash or reboot.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+/// Time for which files stay reserved for a service whose task is due to start again. Without it, a waiting task of
+/// another stack would take the files over at each update, crash or reboot.
+const RESTART_RESERVATION: Duration = Duration::from_secs(60);
 
-/// The files of a writable mount.
+/// A writable mount, with the place that its files have on this host.
 #[derive(Debug)]
 struct ResolvedMount {
     source: String,
@@ -35,12 +38,21 @@ struct ResolvedMount {
 }
 
 impl ResolvedMount {
+    /// Returns whether both mounts reach the same files although their names do not show it.
     fn is_alias_of(&self, other: &Self) -> bool {
-        let overlaps = |name: &DataName| other.names.iter().any(|theirs| name.overlaps(theirs));
-        !self.names.iter().any(overlaps) && (self.holds(other) || other.holds(self))
+        let names_overlap = self.names.iter().any(|name| {
+            other
+                .names
+                .iter()
+                .any(|other_name| name.overlaps(other_name))
+        });
+        !names_overlap && (self.holds(other) || other.holds(self))
     }
 
-    /// A mount above the engine's directories is there to reach the files of others, as that of a backup tool is.
+    /// Returns whether the files of `inner` are among the files of this mount.
+    ///
+    /// A mount of a directory above a plain volume does not count. Its purpose is to reach the files of other
+    /// containers, as with a backup tool.
     fn holds(&self, inner: &Self) -> bool {
         self.location.contains(&inner.location)
             && (!inner.is_plain_volume || self.location == inner.location)
@@ -52,40 +64,44 @@ fn written_mounts(task: &Assignment) -> impl Iterator<Item = &Mount> {
     mounts.filter(|mount| mount.is_exclusive())
 }
 
-/// Needs no request to the engine. Two plain volumes with different names are never the same.
-fn may_be_aliases(task: &Assignment, other: &Assignment) -> bool {
+/// Returns whether the mounts of two tasks have to be resolved and compared. It needs no request to the engine.
+///
+/// One of the tasks must mount storage of the host, because plain volumes with different names never share files.
+fn may_be_aliases(task: &Assignment, other_task: &Assignment) -> bool {
     let is_undeclared_writer = |task: &Assignment| task.awaits_writers && task.data_owner.is_some();
     let has_path =
         |task| written_mounts(task).any(|mount| HostStorage::of(&mount.source).is_some());
     is_undeclared_writer(task)
-        && is_undeclared_writer(other)
-        && task.data_owner != other.data_owner
-        && (has_path(task) || has_path(other))
+        && is_undeclared_writer(other_task)
+        && task.data_owner != other_task.data_owner
+        && (has_path(task) || has_path(other_task))
 }
 
 impl Volumes {
-    /// Fails while another stack writes to the task's files. Otherwise the task counts as running for the next call.
+    /// Fails while another stack writes to the task's files. After a success, later calls treat the task as running.
+    ///
+    /// Other tasks can be admitted while the mounts are resolved, so it repeats until no unchecked task is left.
     pub(crate) async fn admit_start(&self, task: Arc<Assignment>) -> Result<()> {
-        let mut checked = BTreeSet::new();
+        let mut checked_tasks = BTreeSet::new();
         loop {
-            let others = {
+            let unchecked_tasks = {
                 // Of two tasks that start at once, the later one sees the earlier one.
                 let _admitting = self.admitting.locked();
-                let mut others = self.containers.may_run();
-                others.extend(self.containers.interrupted(&task, KEPT_FOR));
-                others.retain(|(other, _)| {
-                    may_be_aliases(&task, other) && checked.insert(other.task_id)
+                let mut unchecked_tasks = self.containers.may_run();
+                unchecked_tasks.extend(self.containers.interrupted(&task, RESTART_RESERVATION));
+                unchecked_tasks.retain(|(other_task, _)| {
+                    may_be_aliases(&task, other_task) && checked_tasks.insert(other_task.task_id)
                 });
-                if others.is_empty() {
+                if unchecked_tasks.is_empty() {
                     self.containers.note_start(task.task_id);
                     return Ok(());
                 }
-                others
+                unchecked_tasks
             };
             let mounts = self.resolve_mounts(&task).await?;
-            for (other, _) in others {
-                let held = self.resolve_mounts(&other).await?;
-                check_apart(&mounts, &held, &other.service_name)?;
+            for (other_task, _) in unchecked_tasks {
+                let other_mounts = self.resolve_mounts(&other_task).await?;
+                check_no_alias(&mounts, &other_mounts, &other_task.service_name)?;
             }
         }
     }
@@ -123,13 +139,17 @@ impl Volumes {
     }
 }
 
-fn check_apart(mounts: &[ResolvedMount], held: &[ResolvedMount], holder: &str) -> Result<()> {
+fn check_no_alias(
+    mounts: &[ResolvedMount],
+    other_mounts: &[ResolvedMount],
+    other_service: &str,
+) -> Result<()> {
     for mount in mounts {
-        if let Some(other) = held.iter().find(|other| mount.is_alias_of(other)) {
+        if let Some(alias) = other_mounts.iter().find(|alias| mount.is_alias_of(alias)) {
             return Err(ExecutorError::Rejected(format!(
-                "{} leads to the files of {}, which service {holder} writes to; mount other data, or remove that \
-                 service; {SHARING_ADVICE}",
-                mount.source, other.source
+                "{} leads to the files of {}, which service {other_service} writes to; mount other data, or \
+                 remove that service; {SHARING_ADVICE}",
+                mount.source, alias.source
             )));
         }
     }

@@ -1,7 +1,8 @@
-//! What Docker Compose has on this node, for `muster up` to take over.
+//! Reports what Docker Compose has on this node, so `muster up` can take over a project's data.
 //!
-//! `docker compose down` removes the containers, and only they show where the project's data is. So the node keeps a
-//! record of the containers that it has seen.
+//! Only a project's containers show where its data is, and `docker compose down` removes them. The node therefore keeps
+//! a record of the containers that it has seen, and updates it at each complete survey and each request for a project.
+//! This module changes no container and no volume.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +34,7 @@ use crate::executor::{
     volumes::{NamedVolume, VolumeStore, is_unnamed, kept_record},
 };
 
-/// Maximum number of projects in the record. Those without containers go first.
+/// Maximum number of projects in the record. Above it, all projects that have no containers any more are dropped.
 const PROJECTS_MAX: usize = 256;
 
 type Projects = BTreeMap<String, ComposeProject>;
@@ -47,6 +48,28 @@ struct RecordFile {
     requested: Vec<String>,
 }
 
+impl RecordFile {
+    fn write(&self, path: &Path) -> io::Result<()> {
+        fs::create_dir_all(path.with_file_name(""))?;
+        let bytes = prost::Message::encode_to_vec(self);
+        write_atomically(path, "new", 0o600, Durability::Full, |file| {
+            file.write_all(&bytes)
+        })
+    }
+
+    /// Returns the names of the volumes that the requested projects mount.
+    fn requested_volumes(&self) -> BTreeSet<&str> {
+        self.requested
+            .iter()
+            .filter_map(|name| self.projects.get(name))
+            .flat_map(|project| &project.containers)
+            .flat_map(|container| &container.mounts)
+            .filter_map(volume_of)
+            .collect()
+    }
+}
+
+/// The path of the file with the record. The lock is held while the file is updated.
 #[derive(Clone, Debug)]
 pub(super) struct ComposeRecord(Arc<Mutex<PathBuf>>);
 
@@ -55,48 +78,35 @@ impl ComposeRecord {
         Self(Arc::new(Mutex::new(dir.join("compose"))))
     }
 
-    /// Adds the containers that exist, and returns the record, in which all count as removed. It blocks.
+    /// Adds the containers that exist at present, and returns the record. All containers in it have the state
+    /// `Removed`. `requested` is the name of a project that `muster up` has requested. Blocks.
     fn update(&self, present: &Projects, requested: Option<&String>) -> RecordFile {
         let path = self.0.locked();
-        let before: RecordFile =
-            prost::Message::decode(&fs::read(&*path).unwrap_or_default()[..]).unwrap_or_default();
+        let bytes = fs::read(&*path).unwrap_or_default();
+        let before: RecordFile = prost::Message::decode(&bytes[..]).unwrap_or_default();
         let mut record = before.clone();
         for (name, project) in present {
-            let known = record.projects.entry(name.clone()).or_default();
-            known.working_dir.clone_from(&project.working_dir);
-            known.containers.retain(|old| {
-                project
-                    .containers
-                    .iter()
-                    .all(|new| new.service != old.service)
+            let recorded = record.projects.entry(name.clone()).or_default();
+            recorded.working_dir.clone_from(&project.working_dir);
+            let containers = project.containers.iter().map(|container| Container {
+                state: State::Removed.into(),
+                ..container.clone()
             });
-            known
-                .containers
-                .extend(project.containers.iter().map(|container| Container {
-                    state: State::Removed.into(),
-                    ..container.clone()
-                }));
+            replace_services(&mut recorded.containers, containers.collect());
         }
         if record.projects.len() > PROJECTS_MAX {
             record.projects.retain(|name, _| present.contains_key(name));
         }
-        record.requested.extend(
-            requested
-                .filter(|name| !before.requested.contains(name))
-                .cloned(),
-        );
+        if let Some(name) = requested
+            && !record.requested.contains(name)
+        {
+            record.requested.push(name.clone());
+        }
         record
             .requested
             .retain(|name| record.projects.contains_key(name));
-        let write = || {
-            fs::create_dir_all(path.with_file_name(""))?;
-            let bytes = prost::Message::encode_to_vec(&record);
-            write_atomically(&path, "new", 0o600, Durability::Full, |file| {
-                file.write_all(&bytes)
-            })
-        };
         if record != before
-            && let Err(error) = write()
+            && let Err(error) = record.write(&path)
         {
             tracing::warn!(%error, "cannot record the containers of Docker Compose");
         }
@@ -105,7 +115,8 @@ impl ComposeRecord {
 }
 
 impl Volumes {
-    /// Lists the engine's volumes. One without a name counts once `muster up` may take it over, or a service keeps it.
+    /// Lists the engine's volumes. An unnamed volume is listed only if it belongs to a project that `muster up` has
+    /// requested, or if a service keeps it.
     pub(super) async fn list(&self, store: &dyn VolumeStore) -> Result<Vec<NamedVolume>> {
         let mut volumes = store.list().await?;
         let Some(socket) = store.docker_socket() else {
@@ -115,34 +126,17 @@ impl Volumes {
         let record = self.compose.clone();
         blocking(move || {
             let record = record.update(&present, None);
-            let projects = record
-                .requested
-                .iter()
-                .filter_map(|name| record.projects.get(name));
-            let mounts = projects
-                .flat_map(|project| &project.containers)
-                .flat_map(|one| &one.mounts);
-            let wanted: BTreeSet<&str> = mounts.filter_map(volume_of).collect();
-            let is_marked = |data: &PathBuf| {
-                matches!(
-                    VolumeDirectory::new(data.clone()).copy(),
-                    Some(VolumeCopy::Marked(_))
-                )
-            };
-            volumes.retain(|one| {
-                !is_unnamed(&one.name)
-                    || wanted.contains(&*one.name)
-                    || one
-                        .data
-                        .iter()
-                        .any(|data| is_marked(data) || kept_record(data).exists())
+            let requested = record.requested_volumes();
+            volumes.retain(|volume| {
+                !is_unnamed(&volume.name) || requested.contains(&*volume.name) || is_kept(volume)
             });
             volumes
         })
         .await
     }
 
-    /// Returns `None` if this node lacks the image. Compose may have built or pulled it only here.
+    /// Returns what an image declares, or `None` if this node lacks it. An image that Compose has built or pulled may
+    /// exist only on this node.
     pub(super) async fn inspect_image(
         &self,
         spec: v1::ContainerSpec,
@@ -157,33 +151,37 @@ impl Volumes {
         }
     }
 
+    /// Describes a project of Docker Compose. It also queries Docker Engine if this node runs its tasks on another
+    /// engine, and reads that engine's directory if it does not run.
     pub(super) async fn find_project(&self, query: FindProject) -> Result<ComposeProject> {
         let Some(store) = self.executor.volumes() else {
             return Ok(ComposeProject::default());
         };
-        let is_other = store.docker_socket().is_none();
+        let is_other_engine = store.docker_socket().is_none();
         let socket = store.docker_socket().unwrap_or(Docker::SOCKET.as_ref());
         let mut engine = EngineContents {
-            is_other,
+            is_other_engine,
             ..EngineContents::default()
         };
-        if is_other && tokio::net::UnixStream::connect(socket).await.is_err() {
-            (engine.offline_dir, engine.volumes) =
-                blocking(compose::offline_volumes).await?.unzip();
+        if is_other_engine && tokio::net::UnixStream::connect(socket).await.is_err() {
+            if let Some((dir, volumes)) = blocking(compose::offline_volumes).await? {
+                engine.offline_dir = Some(dir);
+                engine.volumes = Some(volumes);
+            }
         } else {
             let (projects, volumes) =
                 tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
             engine.projects = projects;
             engine.volumes = Some(volumes);
         }
-        let own = store.list().await?.into_iter().map(|one| one.name);
-        let volumes = own.filter(|name| query.volumes.contains(name)).collect();
+        let names = store.list().await?.into_iter().map(|volume| volume.name);
+        let volumes = names.filter(|name| query.volumes.contains(name)).collect();
         let record = self.compose.clone();
         blocking(move || {
-            let known = record.update(&engine.projects, Some(&query.name)).projects;
+            let recorded = record.update(&engine.projects, Some(&query.name)).projects;
             ComposeProject {
                 volumes,
-                ..describe(&query, known, engine)
+                ..describe(&query, recorded, engine)
             }
         })
         .await
@@ -194,65 +192,104 @@ impl Volumes {
 #[derive(Default)]
 struct EngineContents {
     projects: Projects,
-    /// Each with the name of its project. `None` if they are unknown.
+    /// The names of the volumes, each with the name of its project. `None` if the volumes are unknown.
     volumes: Option<BTreeMap<String, String>>,
     /// The node runs its tasks on another engine.
-    is_other: bool,
+    is_other_engine: bool,
+    /// The directory of the volumes, if they were listed from the disk because Docker Engine does not run.
     offline_dir: Option<String>,
 }
 
 /// `known` has the recorded projects. It blocks.
-fn describe(
-    query: &FindProject,
-    mut known: Projects,
-    mut engine: EngineContents,
-) -> ComposeProject {
-    let mut project = known.remove(&query.name).unwrap_or_default();
-    let existing = engine
-        .projects
-        .remove(&query.name)
-        .unwrap_or_default()
-        .containers;
-    let containers = &mut project.containers;
-    containers.retain(|old| existing.iter().all(|new| new.service != old.service));
-    containers.extend(existing);
-    for container in containers
-        .iter_mut()
-        .filter(|one| one.state() != State::Running)
-    {
-        container.mounts.retain(|mount| match &mount.source {
+impl EngineContents {
+    /// Returns false if the source of the mount is known to be gone. Blocks.
+    fn may_have_source(&self, mount: &Mount) -> bool {
+        match &mount.source {
+            // A path on a shared file system is not accessed, because its server may hang.
             Some(Source::Path(path)) => {
                 Mounts::read().is_shared(path.as_ref()) || Path::new(path).exists()
             }
-            _ => volume_of(mount).is_some_and(|name| {
-                engine
-                    .volumes
-                    .as_ref()
-                    .is_none_or(|all| all.contains_key(name))
-            }),
-        });
+            Some(Source::Volume(name) | Source::UnnamedVolume(name)) => self
+                .volumes
+                .as_ref()
+                .is_none_or(|volumes| volumes.contains_key(name)),
+            None => false,
+        }
     }
-    for mount in containers.iter_mut().flat_map(|one| &mut one.mounts) {
+}
+
+/// Describes the requested project from its recorded and its present containers. Blocks.
+fn describe(
+    query: &FindProject,
+    mut recorded: Projects,
+    mut engine: EngineContents,
+) -> ComposeProject {
+    let mut project = recorded.remove(&query.name).unwrap_or_default();
+    let present = engine.projects.remove(&query.name).unwrap_or_default();
+    let containers = &mut project.containers;
+    replace_services(containers, present.containers);
+    for container in containers.iter_mut() {
+        if container.state() != State::Running {
+            container
+                .mounts
+                .retain(|mount| engine.may_have_source(mount));
+        }
+    }
+    for mount in containers
+        .iter_mut()
+        .flat_map(|container| &mut container.mounts)
+    {
         if let Some(Source::Path(path)) = &mount.source {
             mount.digest = digest_of(path.as_ref()).unwrap_or_default();
         }
     }
-    // Its files get no digest, because the caller has chosen them.
-    containers.push(holder_of(query, project.working_dir.as_ref(), &engine));
-    containers.retain(|one| one.state() != State::Removed || !one.mounts.is_empty());
-    let directory = query.directory.as_ref().filter(|one| is_here(one));
-    known.retain(|_, other| match directory {
-        Some(directory) if other.working_dir == directory.path => true,
-        _ => containers.is_empty() && Path::new(&other.working_dir).ends_with(&query.name),
+    // The files of this container get no digest, because the caller has chosen their paths.
+    containers.push(placeholder_container(
+        query,
+        project.working_dir.as_ref(),
+        &engine,
+    ));
+    containers
+        .retain(|container| container.state() != State::Removed || !container.mounts.is_empty());
+    let has_containers = !containers.is_empty();
+
+    let directory = query
+        .directory
+        .as_ref()
+        .filter(|directory| is_on_this_host(directory));
+    // The same application may have run under another project name.
+    recorded.retain(|_, other_project| {
+        let working_dir = &other_project.working_dir;
+        let has_same_directory = directory.is_some_and(|directory| *working_dir == directory.path);
+        has_same_directory || (!has_containers && Path::new(working_dir).ends_with(&query.name))
     });
-    project.has_other_engine = engine.is_other && !containers.is_empty();
-    project.offline_volumes_dir = engine.offline_dir.filter(|_| project.has_other_engine);
+    project.has_other_engine = engine.is_other_engine && has_containers;
+    project.offline_volumes_dir = if project.has_other_engine {
+        engine.offline_dir
+    } else {
+        None
+    };
     project.has_directory = directory.is_some();
-    project.others = known
+    project.others = recorded
         .into_iter()
-        .map(|(name, other)| (name, other.working_dir))
+        .map(|(name, other_project)| (name, other_project.working_dir))
         .collect();
     project
+}
+
+/// Adds `newer` to the containers, and removes the containers that their services had before.
+fn replace_services(containers: &mut Vec<Container>, newer: Vec<Container>) {
+    containers.retain(|old| newer.iter().all(|new| new.service != old.service));
+    containers.extend(newer);
+}
+
+/// Returns whether an unnamed volume has a marker, or the record that it outlives its container. Blocks.
+fn is_kept(volume: &NamedVolume) -> bool {
+    let Some(data) = &volume.data else {
+        return false;
+    };
+    let copy = VolumeDirectory::new(data.clone()).copy();
+    matches!(copy, Some(VolumeCopy::Marked(_))) || kept_record(data).exists()
 }
 
 fn volume_of(mount: &Mount) -> Option<&str> {
@@ -262,44 +299,48 @@ fn volume_of(mount: &Mount) -> Option<&str> {
     }
 }
 
-/// Returns a container without a name that has the project's volumes, and the sources that exist in its directory.
-/// The real ones may have been removed before this node saw them.
-fn holder_of(query: &FindProject, dir: &Path, engine: &EngineContents) -> Container {
-    let volumes = engine.volumes.iter().flatten();
-    let volumes = volumes
-        .filter(|(name, of)| **of == query.name || engine.is_other && query.volumes.contains(name));
-    let inside = query
-        .sources
-        .iter()
-        .filter_map(|source| inside_project(source));
-    let paths = inside
-        .filter(|_| dir.is_absolute())
-        .map(|below| dir.join(below));
-    let paths = paths
-        .filter(|path| path.exists())
-        .map(|path| Source::Path(path.display().to_string()));
-    let sources = volumes
-        .map(|(name, _)| Source::Volume(name.clone()))
-        .chain(paths);
-    let mount = |source| Mount {
+/// Returns a container without a name that mounts the project's volumes, and those of the requested sources that exist
+/// in the project's directory. It stands for containers that were removed before this node saw them.
+fn placeholder_container(query: &FindProject, dir: &Path, engine: &EngineContents) -> Container {
+    let mut sources = Vec::new();
+    for (name, project) in engine.volumes.iter().flatten() {
+        if *project == query.name || (engine.is_other_engine && query.volumes.contains(name)) {
+            sources.push(Source::Volume(name.clone()));
+        }
+    }
+    if dir.is_absolute() {
+        for relative_path in query
+            .sources
+            .iter()
+            .filter_map(|source| inside_project(source))
+        {
+            let path = dir.join(relative_path);
+            if path.exists() {
+                sources.push(Source::Path(path.display().to_string()));
+            }
+        }
+    }
+    let mounts = sources.into_iter().map(|source| Mount {
         source: Some(source),
         ..Mount::default()
-    };
+    });
     Container {
         state: State::Removed.into(),
-        mounts: sources.map(mount).collect(),
+        mounts: mounts.collect(),
         ..Container::default()
     }
 }
 
-fn is_here(directory: &DirectoryIdentity) -> bool {
-    nix::unistd::gethostname().is_ok_and(|own| own == *directory.hostname)
-        && fs::metadata(&directory.path).is_ok_and(|found| found.ino() == directory.inode)
+/// Returns whether the directory from which the client has run is on this host.
+fn is_on_this_host(directory: &DirectoryIdentity) -> bool {
+    nix::unistd::gethostname().is_ok_and(|hostname| hostname == *directory.hostname)
+        && fs::metadata(&directory.path).is_ok_and(|stat| stat.ino() == directory.inode)
 }
 
+/// Returns the SHA-256 digest of a file. It is empty for anything but a small regular file on a local file system.
 fn digest_of(path: &Path) -> io::Result<Vec<u8>> {
     if Mounts::read().is_shared(path)
-        || !fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX)
+        || !fs::metadata(path).is_ok_and(|stat| stat.is_file() && stat.len() <= FILE_BYTES_MAX)
     {
         return Ok(Vec::new());
     }
@@ -342,7 +383,7 @@ mod tests {
             .iter()
             .filter_map(|mount| mount.source.clone());
         assert_eq!(
-            sources.into_iter().collect::<Vec<_>>(),
+            sources.collect::<Vec<_>>(),
             [Source::Path(dir.join("index").display().to_string())]
         );
         assert_eq!(

@@ -1,13 +1,15 @@
-//! Merges the files of a project into a volume that tasks write to.
+//! Merges the files of a project into a volume that tasks write to. This is called a delivery.
 //!
-//! A record in the volume lists what was delivered, and moves and backups carry it along. An entry is replaced or
-//! removed only while it is as it was delivered, so nothing that a task wrote is overwritten. The record names the
-//! changes before they are made, so a delivery that was interrupted is completed or undone by the next one.
+//! [`super::parts`] calls [`deliver`] before a task starts. A record in the volume lists what was delivered, so moves
+//! and backups carry it along. A delivery keeps these invariants:
 //!
-//! Each file that a delivery replaces or removes is set aside first. Neither the name nor the content of a file decides
-//! anything.
+//! - An entry is replaced or removed only while it is as it was delivered, so nothing that a task wrote is overwritten.
+//!   No rule depends on the name of a file or on the kind of its content.
+//! - Each file that a delivery replaces or removes is first copied to the [`set_aside_directory`].
+//! - The record lists the changes before they are made, so the next delivery completes or undoes an interrupted one.
+//! - No symbolic link is followed, because a task can replace any entry with a link at any time.
 //!
-//! A task can replace any entry by a link at any time, so no link is followed. Everything here blocks.
+//! All functions block.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,26 +37,29 @@ use crate::files::nodes;
 
 const RECORD: &str = ".muster.delivered";
 
+/// The type of an entry, with a hash of a file's content or of a link's target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Fingerprint {
     Directory,
     Link(u128),
-    /// Records of version 0.3 have two names for it.
+    /// Records of release 0.3 call this either `Text` or `Binary`.
     #[serde(rename = "Text", alias = "Binary")]
     File(u128),
-    /// No archive has such an entry.
+    /// An entry that no project can contain: a special file, or a file that is too large.
     Other,
 }
 
 /// The content and the mode of each entry.
 type Record = BTreeMap<PathBuf, (Fingerprint, u32)>;
 
+/// The stored form of the record.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct RecordFile {
     entries: Vec<(OsString, (Fingerprint, u32))>,
-    /// Changes that may have been made since. `None` stands for a removal.
+    /// The changes that a delivery was about to make to `entries`. Each may or may not have been made. `None` stands
+    /// for a removal.
     pending: Vec<(OsString, Option<(Fingerprint, u32)>)>,
-    /// The files that the last change has removed.
+    /// The files that the last delivery with changes has removed. Later deliveries repeat the warning about them.
     #[serde(default)]
     removed: Vec<OsString>,
 }
@@ -63,63 +68,72 @@ struct RecordFile {
 pub(super) enum DeliveryWarning {
     /// The volume has data that did not come from the project.
     OtherData,
+    /// Both a task and the project have changed these entries. The task's changes were kept.
     Changed(Vec<PathBuf>),
+    /// These files were removed, because the project no longer has them.
     Removed(Vec<PathBuf>),
 }
 
 impl DeliveryWarning {
+    /// Returns the message for users. `is_one_file` is true if the volume stands for a single file.
     pub(super) fn describe(&self, volume: &str, is_one_file: bool) -> String {
-        let named = |paths: &[PathBuf]| match paths {
+        let name_paths = |paths: &[PathBuf]| match paths {
             [only] if !is_one_file => format!("{only:?}"),
             [first, more @ ..] if !is_one_file => format!("{first:?} and {} more", more.len()),
             _ => "its file".to_owned(),
         };
-        let what = match self {
+        let problem = match self {
             Self::OtherData => "has other data, so it got no files of the project".to_owned(),
             Self::Changed(paths) => format!(
                 "keeps {}, which both a task and the project have changed",
-                named(paths)
+                name_paths(paths)
             ),
             Self::Removed(paths) => {
                 return format!(
                     "volume {volume} no longer has {}, which an earlier deployment added and this one lacks; it is \
                      former data for seven days, and a deployment from a checkout with all files brings it back",
-                    named(paths)
+                    name_paths(paths)
                 );
             }
         };
         format!(
-            "volume {volume} {what}; to replace files there, use `muster cp` and then `muster service restart`"
+            "volume {volume} {problem}; to replace files there, use `muster cp` and then `muster service restart`"
         )
     }
 }
 
 impl Fingerprint {
     fn of(content: &NodeContent) -> Self {
-        let sum = |bytes: &[u8]| {
-            digest(&SHA256, bytes)
-                .as_ref()
-                .first_chunk()
-                .copied()
-                .map_or(0, u128::from_be_bytes)
-        };
         match content {
             NodeContent::Directory => Self::Directory,
-            NodeContent::Link(target) => Self::Link(sum(target.as_os_str().as_bytes())),
-            NodeContent::File(bytes) => Self::File(sum(bytes)),
+            NodeContent::Link(target) => Self::Link(short_hash(target.as_os_str().as_bytes())),
+            NodeContent::File(bytes) => Self::File(short_hash(bytes)),
         }
     }
 }
 
+/// Returns the first 128 bits of the SHA-256 digest.
+fn short_hash(bytes: &[u8]) -> u128 {
+    let hash = digest(&SHA256, bytes);
+    hash.as_ref()
+        .first_chunk()
+        .copied()
+        .map_or(0, u128::from_be_bytes)
+}
+
+/// Returns whether the volume has the record of a delivery.
 pub(super) fn has_begun(data: &Path) -> bool {
     fs::symlink_metadata(data.join(RECORD)).is_ok()
 }
 
-/// Returns the directory that gets the files which a delivery replaces or removes. It exists only if it has some.
+/// Returns the directory that gets the files which a delivery replaces or removes. It is created for the first of them.
 pub(super) fn set_aside_directory(data: &Path) -> PathBuf {
     data.with_file_name("project-files")
 }
 
+/// Merges the project's `tree` into the volume whose files are in `data`.
+///
+/// A volume that has files but no record gets no files. It only gets a record, if it already has all of the project's.
 pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<DeliveryWarning>> {
     let mut volume = DeliveryTarget {
         removed: Vec::new(),
@@ -127,134 +141,184 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<DeliveryWarnin
         aside: set_aside_directory(data),
         staging: data.with_file_name("delivery"),
     };
-    let entries = tree
-        .0
-        .iter()
-        .filter(|(path, _)| path.parent().is_some() && *path != Path::new(RECORD));
-    let new: Record = entries
-        .map(|(path, node)| (path.clone(), (Fingerprint::of(&node.content), node.mode)))
-        .collect();
+    let project = record_of_tree(tree);
     let is_empty = host_files::is_empty(data)?;
     let stat = volume.root.metadata()?;
-    // Tasks give a directory another owner before they write to it.
-    if let Some(root) = tree
-        .root()
-        .filter(|_| is_empty && (stat.uid(), stat.mode() & 0o7777) == (0, 0o755))
+    // A task may give the directory another owner before it writes to it. That owner stays.
+    let has_default_permissions = stat.uid() == 0 && stat.mode() & 0o7777 == 0o755;
+    if is_empty
+        && has_default_permissions
+        && let Some(root) = tree.root()
     {
         nodes::set_owner_and_mode(&volume.root, (root.uid, root.gid), root.mode)?;
     }
-    let file = volume.record_file()?;
-    for path in file
-        .iter()
-        .flat_map(|file| &file.removed)
-        .map(PathBuf::from)
-    {
-        if !new.contains_key(&path) && volume.fingerprint(&path)?.is_none() {
-            volume.removed.push(path);
+    let mut delivered = None;
+    if let Some(file) = volume.record_file()? {
+        for path in file.removed.iter().map(PathBuf::from) {
+            if !project.contains_key(&path) && volume.fingerprint(&path)?.is_none() {
+                volume.removed.push(path);
+            }
         }
+        delivered = Some(volume.settle(file)?);
     }
-    let base = file.map(|file| volume.settle(file)).transpose()?;
-    if base.as_ref().map_or(new.is_empty(), |base| *base == new) {
-        return Ok(volume.removals().into_iter().collect::<Vec<_>>());
+    let is_up_to_date = match &delivered {
+        Some(delivered) => *delivered == project,
+        None => project.is_empty(),
+    };
+    if is_up_to_date {
+        return Ok(volume.removal_warning().into_iter().collect());
     }
     if volume.staging.exists() {
         fs::remove_dir_all(&volume.staging)?;
     }
     fs::create_dir(&volume.staging)?;
-    let mut warnings = match base {
-        Some(base) => volume.merge(base, &new, tree)?,
-        None if is_empty => volume.merge(Record::new(), &new, tree)?,
-        None if volume.has_all(&new)? => {
-            volume.write_record(&new, Vec::new()).map(|()| Vec::new())?
+    let mut warnings = match delivered {
+        Some(delivered) => volume.merge(delivered, &project, tree)?,
+        None if is_empty => volume.merge(Record::new(), &project, tree)?,
+        None if volume.has_all(&project)? => {
+            volume.write_record(&project, Vec::new())?;
+            Vec::new()
         }
         None => vec![DeliveryWarning::OtherData],
     };
     fs::remove_dir_all(&volume.staging)?;
-    warnings.extend(volume.removals());
+    warnings.extend(volume.removal_warning());
     Ok(warnings)
 }
 
+/// Returns the record of a complete delivery of the tree. It has neither the root nor the record's own file.
+fn record_of_tree(tree: &Tree) -> Record {
+    tree.0
+        .iter()
+        .filter(|(path, _)| path.parent().is_some() && *path != Path::new(RECORD))
+        .map(|(path, node)| (path.clone(), (Fingerprint::of(&node.content), node.mode)))
+        .collect()
+}
+
+/// An entry that a delivery is going to create, replace or remove.
+struct PlannedChange {
+    path: PathBuf,
+    /// What the volume had at this path when the change was planned.
+    present: Option<Fingerprint>,
+}
+
+/// The volume that gets a delivery.
 struct DeliveryTarget {
     root: File,
-    /// No task reaches it.
+    /// The directory in which new entries are prepared. It is outside of the data, so no task reaches it.
     staging: PathBuf,
     /// See [`set_aside_directory`].
     aside: PathBuf,
-    /// As in [`RecordFile`].
+    /// The files that the last delivery with changes has removed.
     removed: Vec<PathBuf>,
 }
 
 impl DeliveryTarget {
-    fn removals(self) -> Option<DeliveryWarning> {
+    fn removal_warning(self) -> Option<DeliveryWarning> {
         (!self.removed.is_empty()).then_some(DeliveryWarning::Removed(self.removed))
     }
 
+    /// Makes the changes between `record`, which lists what was delivered before, and `project`. Entries that a task
+    /// has changed stay as they are.
     fn merge(
         &mut self,
         mut record: Record,
-        new: &Record,
+        project: &Record,
         tree: &Tree,
     ) -> io::Result<Vec<DeliveryWarning>> {
-        let paths: BTreeSet<PathBuf> = record.keys().chain(new.keys()).cloned().collect();
-        let mut changes = Vec::new();
         let mut conflicts = Vec::new();
-        for path in paths {
-            let before = record.get(&path).copied();
-            let after = new.get(&path).copied();
-            let [base, wanted] = [before, after].map(|entry| entry.map(|(content, _)| content));
-            if before == after {
-                continue;
-            }
-            let present = self.fingerprint(&path)?;
-            let is_written = present != base && present != wanted;
-            match after {
-                None if is_written => _ = record.remove(&path),
-                Some(_) if is_written && base != wanted => conflicts.push(path),
-                Some(entry) if is_written => _ = record.insert(path, entry),
-                _ => changes.push((path, present)),
-            }
-        }
+        let changes = self.plan(&mut record, project, &mut conflicts)?;
         if !changes.is_empty() {
             self.removed.clear();
         }
-        for (number, (path, present)) in changes.iter().enumerate() {
+        for (number, PlannedChange { path, present }) in changes.iter().enumerate() {
             if let Some(node) = tree.0.get(path) {
                 self.stage(number, path, node, present.is_some())?;
             }
-            let wanted = new.get(path).map(|(content, _)| *content);
-            if present.is_some_and(|present| present != Fingerprint::Directory)
-                && *present != wanted
-            {
+            let wanted = project.get(path).map(|(content, _)| *content);
+            let has_content = present.is_some_and(|present| present != Fingerprint::Directory);
+            if has_content && *present != wanted {
                 self.set_aside(path)?;
-                self.removed.extend(wanted.is_none().then(|| path.clone()));
+                if wanted.is_none() {
+                    self.removed.push(path.clone());
+                }
             }
         }
         let pending = changes
             .iter()
-            .map(|(path, _)| (path.into(), new.get(path).copied()));
+            .map(|PlannedChange { path, .. }| (path.into(), project.get(path).copied()));
         self.write_record(&record, pending.collect())?;
-        // The entries of a directory go before it, and come after it.
-        let (removals, others): (Vec<_>, Vec<_>) = changes
+        // The entries of a directory are removed before it and created after it, so removals run in reverse order.
+        let (removals, writes): (Vec<_>, Vec<_>) = changes
             .into_iter()
             .enumerate()
-            .partition(|(_, (path, _))| !new.contains_key(path));
-        for (number, (path, present)) in removals.into_iter().rev().chain(others) {
-            let wanted = new.get(&path).copied();
-            match (self.apply(number, &path, present, wanted), wanted) {
-                (Err(error), _) if !is_in_the_way(&error) => {
-                    return Err(muster_files::at(&path)(error));
+            .partition(|(_, change)| !project.contains_key(&change.path));
+        for (number, PlannedChange { path, present }) in removals.into_iter().rev().chain(writes) {
+            let wanted = project.get(&path).copied();
+            let is_applied = match self.apply(number, &path, present, wanted) {
+                Ok(is_applied) => is_applied,
+                Err(error) if is_conflict(&error) => false,
+                Err(error) => return Err(muster_files::at(&path)(error)),
+            };
+            match wanted {
+                // An entry that could not be removed belongs to the tasks from now on.
+                None => {
+                    record.remove(&path);
                 }
-                (_, None) => _ = record.remove(&path),
-                (Ok(true), Some(entry)) => _ = record.insert(path, entry),
-                (Ok(false) | Err(_), Some(_)) => conflicts.push(path),
+                Some(entry) if is_applied => {
+                    record.insert(path, entry);
+                }
+                Some(_) => conflicts.push(path),
             }
         }
         self.write_record(&record, Vec::new())?;
-        let changed = (!conflicts.is_empty()).then_some(DeliveryWarning::Changed(conflicts));
-        Ok(changed.into_iter().collect())
+        if conflicts.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![DeliveryWarning::Changed(conflicts)])
     }
 
-    /// Copies an entry that is about to go. The record of the pending changes syncs it.
+    /// Returns the changes to make, ordered by path. An entry that a task has changed gets no change. It is either
+    /// added to `conflicts`, or only its line in `record` is updated.
+    fn plan(
+        &self,
+        record: &mut Record,
+        project: &Record,
+        conflicts: &mut Vec<PathBuf>,
+    ) -> io::Result<Vec<PlannedChange>> {
+        let paths: BTreeSet<PathBuf> = record.keys().chain(project.keys()).cloned().collect();
+        let mut changes = Vec::new();
+        for path in paths {
+            let delivered_entry = record.get(&path).copied();
+            let wanted_entry = project.get(&path).copied();
+            if delivered_entry == wanted_entry {
+                continue;
+            }
+            let delivered = delivered_entry.map(|(content, _)| content);
+            let wanted = wanted_entry.map(|(content, _)| content);
+            let present = self.fingerprint(&path)?;
+            let is_changed_by_task = present != delivered && present != wanted;
+            if !is_changed_by_task {
+                changes.push(PlannedChange { path, present });
+                continue;
+            }
+            match wanted_entry {
+                // The project has removed the entry, so it belongs to the tasks from now on.
+                None => {
+                    record.remove(&path);
+                }
+                Some(_) if delivered != wanted => conflicts.push(path),
+                // The project has changed only the mode, which is no conflict.
+                Some(entry) => {
+                    record.insert(path, entry);
+                }
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Copies an entry that is about to be replaced or removed. The copy is synced when the pending changes are
+    /// recorded.
     fn set_aside(&self, path: &Path) -> io::Result<()> {
         let Some(Some(content)) = self.read(path)? else {
             return Ok(());
@@ -266,23 +330,26 @@ impl DeliveryTarget {
             uid: stat.uid(),
             gid: stat.gid(),
         };
-        // An earlier copy may be a link where this path has a directory.
+        // The path is opened one name at a time, because an earlier copy may be a link where it has a directory.
         fs::create_dir_all(&self.aside)?;
-        let mut above = File::open(&self.aside)?;
+        let mut parent = File::open(&self.aside)?;
         for name in path.parent().unwrap_or(path) {
-            match fs::create_dir(path_of(&above).join(name)) {
-                Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-                Ok(()) | Err(_) => above = handle(&above, name)?,
+            if let Err(error) = fs::create_dir(path_of(&parent).join(name))
+                && error.kind() != ErrorKind::AlreadyExists
+            {
+                return Err(error);
             }
-            if !above.metadata()?.is_dir() {
+            parent = handle(&parent, name)?;
+            if !parent.metadata()?.is_dir() {
                 return Err(ErrorKind::NotADirectory.into());
             }
         }
         let name = path.file_name().ok_or(ErrorKind::NotFound)?;
-        nodes::create(&path_of(&above).join(name), &node)
+        nodes::create(&path_of(&parent).join(name), &node)
     }
 
-    /// An entry that replaces another one keeps its owner, whom a task may have chosen.
+    /// Creates a new entry in the staging directory, with the number of its change as its name. If it replaces an
+    /// entry, it gets the owner of that entry, whom a task may have chosen.
     fn stage(&self, number: usize, path: &Path, node: &TreeNode, replaces: bool) -> io::Result<()> {
         let mut node = node.clone();
         if replaces
@@ -294,7 +361,7 @@ impl DeliveryTarget {
         nodes::create(&self.staging.join(number.to_string()), &node)
     }
 
-    /// Returns false if a task has changed the entry since it was `present`.
+    /// Makes one change in the volume. Returns false if a task has changed the entry since it was `present`.
     fn apply(
         &self,
         number: usize,
@@ -305,42 +372,47 @@ impl DeliveryTarget {
         if self.fingerprint(path)? != present {
             return Ok(false);
         }
-        let above = handle_below(&self.root, path.parent().unwrap_or(path))?;
+        let parent = handle_below(&self.root, path.parent().unwrap_or(path))?;
         let name = path.file_name().ok_or(ErrorKind::NotFound)?;
         let staged = self.staging.join(number.to_string());
-        let place = path_of(&above).join(name);
+        let destination = path_of(&parent).join(name);
         let is_directory = |content| content == Fingerprint::Directory;
         match (present, wanted) {
+            // A link has no mode of its own.
             (Some(Fingerprint::Link(old)), Some((Fingerprint::Link(new), _))) if old == new => {}
+            // Only the mode differs.
             (Some(old), Some((new, mode))) if old == new => {
-                let entry = handle(&above, name)?;
+                let entry = handle(&parent, name)?;
                 if !entry.metadata()?.is_symlink() {
                     fs::set_permissions(path_of(&entry), Permissions::from_mode(mode))?;
                 }
             }
+            // A file or a link replaces another one.
             (Some(old), Some((new, mode))) if !is_directory(old) && !is_directory(new) => {
-                let entry = handle(&above, name)?;
+                let entry = handle(&parent, name)?;
                 let stat = entry.metadata()?;
                 if stat.is_file() && stat.nlink() > 1 && !matches!(new, Fingerprint::Link(_)) {
                     overwrite(&entry, &fs::read(staged)?, mode)?;
                 } else {
-                    fs::rename(staged, place)?;
+                    fs::rename(staged, destination)?;
                 }
             }
+            // An entry is created or removed, or changes to or from a directory.
             (_, _) => {
                 match present {
-                    Some(Fingerprint::Directory) => fs::remove_dir(&place)?,
-                    Some(_) => fs::remove_file(&place)?,
+                    Some(Fingerprint::Directory) => fs::remove_dir(&destination)?,
+                    Some(_) => fs::remove_file(&destination)?,
                     None => {}
                 }
                 if wanted.is_some() {
-                    renameat_with(CWD, staged, CWD, place, RenameFlags::NOREPLACE)?;
+                    renameat_with(CWD, staged, CWD, destination, RenameFlags::NOREPLACE)?;
                 }
             }
         }
         Ok(true)
     }
 
+    /// Returns whether the volume has all of these entries with the same content.
     fn has_all(&self, entries: &Record) -> io::Result<bool> {
         for (path, (content, _)) in entries {
             if self.fingerprint(path)? != Some(*content) {
@@ -355,11 +427,12 @@ impl DeliveryTarget {
         Ok(content.map(|content| content.as_ref().map_or(Fingerprint::Other, Fingerprint::of)))
     }
 
-    /// The inner `None` is an entry that no archive can have.
+    /// Reads an entry. The outer `None` means that there is no entry, and the inner one stands for
+    /// [`Fingerprint::Other`].
     #[expect(clippy::option_option, reason = "both are explained")]
     fn read(&self, path: &Path) -> io::Result<Option<Option<NodeContent>>> {
         let entry = match handle_below(&self.root, path) {
-            Err(error) if is_in_the_way(&error) => return Ok(None),
+            Err(error) if is_conflict(&error) => return Ok(None),
             entry => entry?,
         };
         let stat = entry.metadata()?;
@@ -389,29 +462,33 @@ impl DeliveryTarget {
         Ok(serde_json::from_slice(&text).ok())
     }
 
-    /// Adds the pending changes that were made.
+    /// Returns the stored record with those of its pending changes that were really made.
     fn settle(
         &self,
         RecordFile {
             entries, pending, ..
         }: RecordFile,
     ) -> io::Result<Record> {
-        let mut record = Record::from_iter(
-            entries
-                .into_iter()
-                .map(|(path, entry)| (path.into(), entry)),
-        );
+        let mut record: Record = entries
+            .into_iter()
+            .map(|(path, entry)| (path.into(), entry))
+            .collect();
         for (path, entry) in pending {
-            if self.fingerprint(path.as_ref())? == entry.map(|(content, _)| content) {
-                record.remove(Path::new(&path));
-                // Its mode may be the earlier one.
-                record.extend(entry.map(|(content, _)| (path.into(), (content, 0))));
+            let wanted = entry.map(|(content, _)| content);
+            if self.fingerprint(path.as_ref())? != wanted {
+                continue;
+            }
+            record.remove(Path::new(&path));
+            if let Some(content) = wanted {
+                // The entry may still have its earlier mode. A recorded mode of zero makes the delivery set it again.
+                record.insert(path.into(), (content, 0));
             }
         }
         Ok(record)
     }
 
-    /// Syncs the entries first, also the staged ones.
+    /// Replaces the record atomically. The whole file system is synced first, so the entries that the record lists are
+    /// durable, and so are the staged ones.
     fn write_record(
         &self,
         record: &Record,
@@ -438,8 +515,8 @@ impl DeliveryTarget {
     }
 }
 
-/// A container that mounts only this file would go on writing to it after a rename. Such a file has a
-/// [second link](super::parts).
+/// Replaces the content of a file in place. This is for a file with a [second link](super::parts), which a container
+/// mounts alone. After a rename, that container would go on using the old file.
 fn overwrite(entry: &File, content: &[u8], mode: u32) -> io::Result<()> {
     let file = File::options().write(true).open(path_of(entry))?;
     let length = content.len() as u64;
@@ -452,8 +529,8 @@ fn overwrite(entry: &File, content: &[u8], mode: u32) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Returns whether the error comes from what a task has made of the directories.
-fn is_in_the_way(error: &io::Error) -> bool {
+/// Returns whether the error means that a task has changed the directories, and not that the disk has failed.
+fn is_conflict(error: &io::Error) -> bool {
     use ErrorKind::{
         AlreadyExists, DirectoryNotEmpty, InvalidData, IsADirectory, NotADirectory, NotFound,
     };
@@ -504,7 +581,7 @@ mod tests {
                 String::from_utf8_lossy(&bytes).replace('\0', "#")
             ),
         });
-        entries.into_iter().collect::<Vec<_>>().join(" ")
+        entries.collect::<Vec<_>>().join(" ")
     }
 
     #[test]

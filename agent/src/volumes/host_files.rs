@@ -1,4 +1,8 @@
-//! What this host has at a path that a user has chosen. Everything here blocks.
+//! Inspects, compares and removes files at paths of this host.
+//!
+//! The other modules of [`super`] use these functions for the data of volumes, which may be at any path that a user has
+//! chosen. `lost+found` and Muster's own entries inside a mount point never count as data. Comparisons are limited in
+//! size, and [`remove`] never deletes the files of a file system that is mounted below the path. All functions block.
 
 use std::{
     fs::{self, File},
@@ -13,98 +17,102 @@ use serde::{Deserialize, Serialize};
 
 use super::mounts::Mounts;
 
-/// Start of the names that Muster creates inside of a mount point.
-pub(super) const INSIDE: &str = ".muster-";
+/// Prefix of the names that Muster creates inside a mount point.
+pub(super) const INTERNAL_PREFIX: &str = ".muster-";
 
-/// Limits of the files that are compared.
+/// Maximum number of entries in a tree that is compared with another.
 const COMPARED_ENTRIES_MAX: usize = 5_000;
+/// Maximum total size of the files in such a tree.
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
-/// Follows links, also to a place that does not exist at the moment.
+/// Returns the path without symbolic links. Unlike `fs::canonicalize`, it also resolves a path that does not exist.
 pub(super) fn resolve(path: &Path) -> PathBuf {
-    fs::canonicalize(path).unwrap_or_else(|_| {
-        let path = match (path.parent(), fs::read_link(path)) {
-            (Some(parent), Ok(target)) => parent.join(target),
-            (_, _) => path.to_owned(),
-        };
-        let mut parents = path.ancestors().skip(1);
-        let resolved = parents.find_map(|parent| {
-            Some(
-                fs::canonicalize(parent)
-                    .ok()?
-                    .join(path.strip_prefix(parent).ok()?),
-            )
-        });
-        resolved.unwrap_or(path)
-    })
-}
-
-/// Returns whether the kernel refuses to rename the path.
-pub(super) fn is_mount_point(path: &Path) -> bool {
-    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
-    match found {
-        Ok(found)
-            if found
-                .stx_attributes_mask
-                .contains(StatxAttributes::MOUNT_ROOT) =>
-        {
-            found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
-        }
-        _ => Identity::of(path).is_some_and(|own| own.has_own_disk),
+    if let Ok(resolved) = fs::canonicalize(path) {
+        return resolved;
     }
+    // The path itself may be a link whose target does not exist at the moment.
+    let path = match (path.parent(), fs::read_link(path)) {
+        (Some(parent), Ok(target)) => parent.join(target),
+        (_, _) => path.to_owned(),
+    };
+    for ancestor in path.ancestors().skip(1) {
+        if let Ok(resolved) = fs::canonicalize(ancestor)
+            && let Ok(rest) = path.strip_prefix(ancestor)
+        {
+            return resolved.join(rest);
+        }
+    }
+    path
 }
 
-/// Returns the name of the link in `links` that leads to the device. The daemon's unit may forbid it to open a device.
+/// Returns whether the path is a mount point, which the kernel refuses to rename.
+pub(super) fn is_mount_point(path: &Path) -> bool {
+    if let Ok(stat) = statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+        && stat
+            .stx_attributes_mask
+            .contains(StatxAttributes::MOUNT_ROOT)
+    {
+        return stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+    }
+    // The kernel does not report that attribute, so the device numbers have to decide.
+    Identity::of(path).is_some_and(|identity| identity.has_own_disk)
+}
+
+/// Returns the UUID of the file system on a device, which is the name of the only link in `links` that leads to it.
+/// The device itself is not read, because the daemon's systemd unit may forbid that.
 pub(super) fn file_system_on(device: impl AsRef<Path>, links: impl AsRef<Path>) -> Option<String> {
     let device = fs::canonicalize(device).ok()?;
     let links = fs::read_dir(links).ok()?.flatten();
-    let mut own = links.filter(|link| fs::canonicalize(link.path()).is_ok_and(|to| to == device));
-    let first = own.next()?;
-    // udev adds the new link before it removes the old one.
-    own.next()
-        .is_none()
-        .then(|| first.file_name().to_string_lossy().into_owned())
+    let mut matching =
+        links.filter(|link| fs::canonicalize(link.path()).is_ok_and(|target| target == device));
+    let link = matching.next()?;
+    // udev adds the link of a new file system before it removes the old link, so two links decide nothing.
+    if matching.next().is_some() {
+        return None;
+    }
+    Some(link.file_name().to_string_lossy().into_owned())
 }
 
 /// Distinguishes a directory or a file from one that has taken its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Identity {
     inode: u64,
-    /// A file system uses the numbers of removed inodes again.
+    /// The time of creation in seconds and nanoseconds. It is needed because file systems reuse inode numbers.
     created: Option<(i64, u32)>,
+    /// True for a directory that is on another file system than its parent.
     pub(super) has_own_disk: bool,
 }
 
 impl Identity {
     pub(super) fn of(path: &Path) -> Option<Self> {
-        let own = fs::metadata(path).ok()?;
-        let above = fs::metadata(path.parent()?).ok()?;
-        let born = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok();
-        let born = born.filter(|found| found.stx_mask & StatxFlags::BTIME.bits() != 0);
+        let stat = fs::metadata(path).ok()?;
+        let parent_stat = fs::metadata(path.parent()?).ok()?;
+        let birth = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok();
+        let birth = birth.filter(|birth| birth.stx_mask & StatxFlags::BTIME.bits() != 0);
         Some(Self {
-            inode: own.ino(),
-            created: born.map(|found| (found.stx_btime.tv_sec, found.stx_btime.tv_nsec)),
-            has_own_disk: own.is_dir() && own.dev() != above.dev(),
+            inode: stat.ino(),
+            created: birth.map(|birth| (birth.stx_btime.tv_sec, birth.stx_btime.tv_nsec)),
+            has_own_disk: stat.is_dir() && stat.dev() != parent_stat.dev(),
         })
     }
 }
 
-/// Returns the entries of a directory, without those of its file system and of Muster.
+/// Returns the entries of a directory, except for `lost+found` and Muster's own.
 pub(super) fn entries(
     directory: &Path,
 ) -> io::Result<impl Iterator<Item = io::Result<fs::DirEntry>> + use<>> {
-    let is_other = |entry: &fs::DirEntry| {
+    let is_internal = |entry: &fs::DirEntry| {
         let name = entry.file_name();
-        name == "lost+found" || name.as_bytes().starts_with(INSIDE.as_bytes())
+        name == "lost+found" || name.as_bytes().starts_with(INTERNAL_PREFIX.as_bytes())
     };
-    Ok(fs::read_dir(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(is_other)))
+    Ok(fs::read_dir(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(is_internal)))
 }
 
-/// A path that does not exist is empty, too.
+/// Returns whether the path is a directory without [`entries`], is an empty file, or does not exist.
 pub(super) fn is_empty(path: &Path) -> io::Result<bool> {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => Ok(entries(path)?.next().is_none()),
-        Ok(found) => Ok(found.len() == 0),
+        Ok(stat) if stat.is_dir() => Ok(entries(path)?.next().is_none()),
+        Ok(stat) => Ok(stat.len() == 0),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error),
     }
@@ -114,32 +122,34 @@ pub(super) fn is_empty(path: &Path) -> io::Result<bool> {
 /// many or cannot be read.
 fn digests(root: &Path) -> Option<Vec<(PathBuf, Vec<u8>)>> {
     let mut pending = vec![PathBuf::new()];
-    let mut found = Vec::new();
+    let mut entry_digests = Vec::new();
     let mut bytes = 0;
-    while let Some(below) = pending.pop() {
-        let path = joined(root, &below);
+    while let Some(relative_path) = pending.pop() {
+        let path = joined(root, &relative_path);
         let stat = fs::symlink_metadata(&path).ok()?;
         if stat.is_dir() {
             for entry in entries(&path).ok()?.take(COMPARED_ENTRIES_MAX + 1) {
-                pending.push(below.join(entry.ok()?.file_name()));
+                pending.push(relative_path.join(entry.ok()?.file_name()));
             }
         } else {
             bytes += stat.len();
         }
-        if bytes > COMPARED_BYTES_MAX || found.len() + pending.len() > COMPARED_ENTRIES_MAX {
+        if bytes > COMPARED_BYTES_MAX || entry_digests.len() + pending.len() > COMPARED_ENTRIES_MAX
+        {
             return None;
         }
-        found.push((below, digest_of_entry(&path)?));
+        entry_digests.push((relative_path, digest_of_entry(&path)?));
     }
-    found.sort();
-    Some(found)
+    entry_digests.sort();
+    Some(entry_digests)
 }
 
-/// Unlike `join`, it adds no slash to the path of a file.
+/// Joins two paths. Unlike `Path::join`, it adds no slash if `below` is empty, so `root` may be a file.
 fn joined(root: &Path, below: &Path) -> PathBuf {
     root.components().chain(below.components()).collect()
 }
 
+/// Returns a digest of the entry's type, and of a file's content or a link's target.
 fn digest_of_entry(path: &Path) -> Option<Vec<u8>> {
     let stat = fs::symlink_metadata(path).ok()?;
     let mut digest = Context::new(&SHA256);
@@ -163,13 +173,14 @@ fn digest_of_entry(path: &Path) -> Option<Vec<u8>> {
 
 /// Returns a number that is equal for equal names and contents. `None` if there are too many files.
 pub(super) fn digest(root: &Path) -> Option<u64> {
-    let mut all = Context::new(&SHA256);
+    let mut context = Context::new(&SHA256);
     for (path, digest) in digests(root)? {
-        all.update(path.as_os_str().as_bytes());
-        all.update(&[0]);
-        all.update(&digest);
+        context.update(path.as_os_str().as_bytes());
+        context.update(&[0]);
+        context.update(&digest);
     }
-    all.finish()
+    context
+        .finish()
         .as_ref()
         .first_chunk()
         .copied()
@@ -179,13 +190,13 @@ pub(super) fn digest(root: &Path) -> Option<u64> {
 /// Returns whether `whole` has everything that `part` has.
 pub(super) fn is_part_of(part: &Path, whole: &Path) -> bool {
     digests(part).is_some_and(|entries| {
-        entries
-            .into_iter()
-            .all(|(below, digest)| digest_of_entry(&joined(whole, &below)) == Some(digest))
+        entries.into_iter().all(|(relative_path, digest)| {
+            digest_of_entry(&joined(whole, &relative_path)) == Some(digest)
+        })
     })
 }
 
-/// Removes a directory with its entries, or a file.
+/// Removes a directory with its entries, or a file. Fails if a file system is mounted below the path.
 pub(super) fn remove(path: impl AsRef<Path>) -> io::Result<()> {
     if let Some(point) = Mounts::read().below(path.as_ref()) {
         return Err(io::Error::other(format!(

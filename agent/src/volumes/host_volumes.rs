@@ -1,5 +1,8 @@
-//! Volumes on paths and devices of this host. Their files belong to the user, so the markers are in a directory of the
-//! daemon, and no removal deletes the files.
+//! Volumes whose data is on a path or a device of this host, and not in the engine's directory.
+//!
+//! [`HostVolumes`] remembers which storage the leader has named for each volume, and returns its [`VolumeDirectory`].
+//! The files belong to the user. The markers are therefore kept in a directory of the daemon, and the removal of such a
+//! volume never deletes its current files.
 
 use std::{
     collections::BTreeMap,
@@ -23,12 +26,13 @@ const BY_UUID: &str = "/dev/disk/by-uuid";
 
 #[derive(Clone, Debug)]
 pub(super) struct HostVolumes {
+    /// The daemon's directory that has a subdirectory of records for each volume.
     dir: PathBuf,
-    /// As the leader has named them last. Its other requests have only names.
-    known: Arc<Mutex<BTreeMap<String, HostStorage>>>,
+    /// The storage of each volume, from the leader's latest survey or job. Its other requests have only names.
+    storages: Arc<Mutex<BTreeMap<String, HostStorage>>>,
 }
 
-/// Why a path has no directory.
+/// The reason why a path cannot have the data of a pinned volume.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(super) enum Unusable {
     #[error("is a socket, a device or on a shared file system; give its mount the scope shared")]
@@ -44,29 +48,34 @@ impl HostVolumes {
     pub(super) fn new(dir: PathBuf) -> Self {
         Self {
             dir,
-            known: Arc::default(),
+            storages: Arc::default(),
         }
     }
 
-    /// Takes what a request says about these names. No names stand for all.
-    pub(super) fn note(
+    /// Replaces the storage of the volumes with these names. An empty list of names stands for all volumes.
+    pub(super) fn update_storages(
         &self,
         names: &[String],
-        storages: impl Iterator<Item = (String, HostStorage)>,
+        new_storages: impl Iterator<Item = (String, HostStorage)>,
     ) {
-        let mut known = self.known.locked();
-        known.retain(|name, _| !names.is_empty() && !names.contains(name));
-        known.extend(storages);
+        let mut storages = self.storages.locked();
+        if names.is_empty() {
+            storages.clear();
+        } else {
+            storages.retain(|name, _| !names.contains(name));
+        }
+        storages.extend(new_storages);
     }
 
     pub(super) fn names(&self) -> Vec<String> {
-        self.known.locked().keys().cloned().collect()
+        self.storages.locked().keys().cloned().collect()
     }
 
     pub(super) fn storage(&self, name: &str) -> Option<HostStorage> {
-        self.known.locked().get(name).cloned()
+        self.storages.locked().get(name).cloned()
     }
 
+    /// Returns the directory with the marker of this volume on this storage.
     fn records(&self, name: &str, storage: &HostStorage) -> PathBuf {
         let key = digest(&SHA256, format!("{name}\0{}", storage.path()).as_bytes());
         let key = key
@@ -77,7 +86,10 @@ impl HostVolumes {
         self.dir.join(format!("{key:032x}"))
     }
 
-    /// All links to a directory lead to one record. The target of a device's link can change at each boot.
+    /// Returns the file that says which volume has claimed this storage last.
+    ///
+    /// A path is resolved, so all links to one directory lead to the same file. The link of a device is not, because
+    /// its target can change at each boot.
     fn last_claim(&self, storage: &HostStorage) -> PathBuf {
         let path = match storage.file_system() {
             Some(_) => storage.path().into(),
@@ -86,7 +98,7 @@ impl HostVolumes {
         self.records("", &HostStorage::Bind(plain_path(&path.to_string_lossy())))
     }
 
-    /// Returns a directory that has no access to the files of a device. It blocks.
+    /// Returns the volume's directory without mounting anything, so it has no access to the files of a device. Blocks.
     pub(super) fn find(
         &self,
         name: &str,
@@ -95,19 +107,16 @@ impl HostVolumes {
         let records = self.records(name, storage);
         let path = Path::new(storage.path());
         if storage.file_system().is_some() {
-            return Ok(VolumeDirectory::of_device(
-                records,
-                path.to_owned(),
-                None,
-                host_files::file_system_on(path, BY_UUID),
-            )
-            .with_last_claim(self.last_claim(storage)));
+            let file_system = host_files::file_system_on(path, BY_UUID);
+            let directory = VolumeDirectory::of_device(records, path.to_owned(), None, file_system);
+            return Ok(directory.with_last_claim(self.last_claim(storage)));
         }
-        Ok(VolumeDirectory::of_path(records, usable(path)?)
-            .with_last_claim(self.last_claim(storage)))
+        let directory = VolumeDirectory::of_path(records, resolve_usable(path)?);
+        Ok(directory.with_last_claim(self.last_claim(storage)))
     }
 
-    /// Also mounts a device, unless the engine has it at `mount_point`. It blocks.
+    /// Returns the volume's directory with access to its files. A device is mounted, unless the engine has already
+    /// mounted it at `mount_point`. Blocks.
     pub(super) fn open(
         &self,
         name: &str,
@@ -131,29 +140,26 @@ impl HostVolumes {
                  host and name its path"
             )
         })?;
-        Ok(VolumeDirectory::of_device(
-            records,
-            path.into(),
-            Some(root),
-            host_files::file_system_on(path, BY_UUID),
-        )
-        .with_last_claim(self.last_claim(storage)))
+        let file_system = host_files::file_system_on(path, BY_UUID);
+        let directory = VolumeDirectory::of_device(records, path.into(), Some(root), file_system);
+        Ok(directory.with_last_claim(self.last_claim(storage)))
     }
 
-    /// Describes storage without a marker. It blocks.
+    /// Describes what is on storage that has no marker. Returns `None` if the storage does not exist. Blocks.
     pub(super) fn search(storage: &HostStorage) -> Option<Finding> {
         let path = Path::new(storage.path());
         if storage.file_system().is_some() {
+            // A relative path is the name of a ZFS dataset, which cannot be checked.
             return (path.is_relative() || path.exists()).then(Finding::default);
         }
         let path = host_files::resolve(path);
-        path.exists().then(|| {
-            let is_empty = host_files::is_empty(&path).unwrap_or_default();
-            Finding {
-                is_shared: false,
-                is_empty,
-                digest: host_files::digest(&path),
-            }
+        if !path.exists() {
+            return None;
+        }
+        Some(Finding {
+            is_shared: false,
+            is_empty: host_files::is_empty(&path).unwrap_or(false),
+            digest: host_files::digest(&path),
         })
     }
 }
@@ -176,35 +182,49 @@ impl Unusable {
 /// Returns whether the storage is on a disk of this host. It blocks.
 pub(super) fn is_on_own_disk(storage: &HostStorage) -> bool {
     storage.file_system().is_some()
-        || !matches!(usable(storage.path().as_ref()), Err(Unusable::Shared))
+        || !matches!(
+            resolve_usable(storage.path().as_ref()),
+            Err(Unusable::Shared)
+        )
 }
 
-/// Returns the path without links.
-fn usable(path: &Path) -> Result<PathBuf, Unusable> {
-    let check = |path: &Path| match Mounts::read() {
-        mounts if mounts.is_private(path) => Err(Unusable::Hidden),
-        mounts if mounts.is_shared(path) => Err(Unusable::Shared),
-        _ => Ok(()),
-    };
-    check(path)?;
+/// Returns the path without symbolic links, if it can have the data of a pinned volume.
+fn resolve_usable(path: &Path) -> Result<PathBuf, Unusable> {
+    // The first check avoids any access to a shared file system.
+    check_mount(path)?;
     // This also triggers an automount.
     let path = host_files::resolve(path);
-    check(&path)?;
-    let is_special = |kind: fs::FileType| {
-        kind.is_socket() || kind.is_fifo() || kind.is_char_device() || kind.is_block_device()
-    };
-    if fs::metadata(&path).is_ok_and(|found| is_special(found.file_type())) {
+    check_mount(&path)?;
+    if fs::metadata(&path).is_ok_and(|stat| is_special_file(stat.file_type())) {
         return Err(Unusable::Shared);
     }
     Ok(path)
 }
 
-/// Returns the root of a device's file system. It stays mounted until the file is closed. Nothing removes files from
-/// `dir` itself, so a mount that a crash leaves there is harmless.
+fn check_mount(path: &Path) -> Result<(), Unusable> {
+    let mounts = Mounts::read();
+    if mounts.is_private(path) {
+        Err(Unusable::Hidden)
+    } else if mounts.is_shared(path) {
+        Err(Unusable::Shared)
+    } else {
+        Ok(())
+    }
+}
+
+fn is_special_file(kind: fs::FileType) -> bool {
+    kind.is_socket() || kind.is_fifo() || kind.is_char_device() || kind.is_block_device()
+}
+
+/// Mounts a device, opens its root directory, and detaches the mount. The file system stays mounted until the returned
+/// file is closed.
+///
+/// The temporary mount point is directly in `dir`. Nothing deletes files there, so a mount that a crash leaves behind
+/// is harmless.
 fn mount_detached(dir: &Path, device: &str, kind: &str, options: &str) -> io::Result<File> {
     let point = dir.join(format!("mount-{:08x}", rand::random::<u32>()));
     fs::create_dir_all(&point)?;
-    // The other options are flags of one mount.
+    // Only options with a value go to the file system. The others are flags of a single mount.
     let values: Vec<_> = options
         .split(',')
         .filter(|option| option.contains('='))

@@ -1,11 +1,16 @@
-//! Keeps what running tasks have written to a `VOLUME` of their image, when the managers request that.
+//! Keeps the data that running tasks have written to a `VOLUME` of their image, at the request of the managers.
+//!
+//! Such a volume has no name in the spec, so it would be removed together with its container. The engine's
+//! [store](crate::executor::volumes::VolumeStore::keep_image_volumes) makes it outlive the container, and this module
+//! reports its name. The containers keep running.
 
 use muster_proto::v1;
 
 use super::Volumes;
 
 impl Volumes {
-    /// Leaves out the tasks that fail, and those whose containers a new daemon has not found yet.
+    /// Returns the names of the kept volumes of each task. A task is missing from the result if the engine has failed
+    /// for it, or if a new daemon has not found its container yet.
     pub(super) async fn keep_image_volumes(&self, task_ids: &[String]) -> Vec<v1::KeptVolumes> {
         let Some(store) = self.executor.volumes() else {
             return Vec::new();

@@ -1,8 +1,11 @@
-//! This node's parts of moves, backups and restores. The leader sends the complete set again and again, and gets the
-//! statuses in return. Jobs outlive sessions, but not the daemon.
+//! This node's part of moves, backups, restores and verifications.
 //!
-//! A job writes to a staging directory beside the volume, and renames it once it is complete and on disk. From then
-//! on it may be the volume's only current copy, so only the leader's word that the operation has failed removes it.
+//! The leader repeatedly sends the complete set of jobs to [`VolumeJobs::follow`], and gets their statuses in return.
+//! A job that is missing from the set is cancelled. Jobs outlive sessions, but not the daemon.
+//!
+//! A job writes to a staging directory beside the volume, and renames it once it is complete and durable. From then on
+//! that directory may be the volume's only current copy. The job therefore never removes it by itself, but only when
+//! the leader lists the job as abandoned.
 
 mod command;
 mod peer;
@@ -24,7 +27,7 @@ pub(super) use self::peer::ExpectedPeers;
 use super::{Volumes, blocking, directory::VolumeDirectory, freeze};
 use crate::{cleanup::ImageCleanup, dial::Dial};
 
-/// Dropping it cancels all jobs.
+/// The running jobs of this node. Dropping the last clone cancels them all.
 #[derive(Clone, Debug)]
 pub(crate) struct VolumeJobs {
     host: JobHost,
@@ -42,21 +45,25 @@ struct JobHost {
 
 #[derive(Debug)]
 struct RunningJob {
-    /// The job is cancelled when this is dropped.
+    /// The leader's latest version of the job. The job is cancelled when this sender is dropped.
     orders: watch::Sender<v1::VolumeJob>,
     status: watch::Receiver<v1::VolumeJobStatus>,
     task: JoinHandle<()>,
 }
 
-fn checked(mut job: v1::VolumeJob) -> Option<(UploadId, v1::VolumeJob)> {
+/// Returns a job with its id, or `None` if the id or the name of a volume is invalid.
+fn validated(mut job: v1::VolumeJob) -> Option<(UploadId, v1::VolumeJob)> {
     if let Some(newer) = job.newer.take() {
         job = *newer;
     }
-    let has_names = job
+    if job
         .volumes
         .iter()
-        .all(|name| validate::volume_or_path(name).is_ok());
-    Some((job.id.parse().ok().filter(|_| has_names)?, job))
+        .any(|name| validate::volume_or_path(name).is_err())
+    {
+        return None;
+    }
+    Some((job.id.parse().ok()?, job))
 }
 
 impl VolumeJobs {
@@ -78,54 +85,74 @@ impl VolumeJobs {
         }
     }
 
+    /// Starts or updates these jobs, cancels all others, and removes what the abandoned jobs have written. Returns the
+    /// statuses of the jobs.
     pub(crate) fn follow(&self, Jobs { jobs, abandoned }: Jobs) -> Vec<v1::VolumeJobStatus> {
-        let [jobs, abandoned] =
-            [jobs, abandoned].map(|jobs| jobs.into_iter().filter_map(checked).collect::<Vec<_>>());
+        let jobs: Vec<_> = jobs.into_iter().filter_map(validated).collect();
         for (_, job) in jobs.iter().filter(|(_, job)| !job.volumes.is_empty()) {
             let storages = job
                 .storages
                 .clone()
                 .into_iter()
                 .map(|(name, storage)| (name, storage.into()));
-            self.host.volumes.on_host.note(&job.volumes, storages);
+            self.host
+                .volumes
+                .on_host
+                .update_storages(&job.volumes, storages);
         }
         let mut running = self.running.locked();
-        let mut others = std::mem::take(&mut *running);
+        // The jobs that are still in here at the end are dropped, which cancels them.
+        let mut previous = std::mem::take(&mut *running);
         for (id, job) in jobs {
-            let known = others.remove(&id).unwrap_or_else(|| {
-                let (orders, ordered) = watch::channel(job.clone());
-                let (reported, status) = watch::channel(Default::default());
-                RunningJob {
-                    orders,
-                    status,
-                    task: tokio::spawn(run::run(self.host.clone(), id, ordered, reported)),
-                }
-            });
-            known.orders.send_replace(job);
-            running.insert(id, known);
+            let running_job = previous
+                .remove(&id)
+                .unwrap_or_else(|| self.start(id, job.clone()));
+            running_job.orders.send_replace(job);
+            running.insert(id, running_job);
         }
-        for (id, job) in abandoned {
-            let host = self.host.clone();
-            let task = others.remove(&id).map(|known| known.task);
-            tokio::spawn(async move {
-                futures_util::future::OptionFuture::from(task).await;
-                host.discard(&job.volumes, move |directory| directory.written_by(id))
-                    .await;
-                if job.action() == v1::volume_job::Action::Verify {
-                    drop(host.remove_scratch(&job.volumes).await);
-                }
-            });
+        for (id, job) in abandoned.into_iter().filter_map(validated) {
+            let task = previous.remove(&id).map(|running_job| running_job.task);
+            tokio::spawn(self.host.clone().abandon(id, job, task));
         }
-        let status = |(id, job): (&UploadId, &RunningJob)| v1::VolumeJobStatus {
+        let statuses = running.iter().map(|(id, job)| v1::VolumeJobStatus {
             id: id.to_string(),
             ..job.status.borrow().clone()
-        };
-        running.iter().map(status).collect()
+        });
+        statuses.collect()
+    }
+
+    fn start(&self, id: UploadId, job: v1::VolumeJob) -> RunningJob {
+        let (orders, order_receiver) = watch::channel(job);
+        let (status_sender, status) = watch::channel(Default::default());
+        let task = tokio::spawn(run::run(
+            self.host.clone(),
+            id,
+            order_receiver,
+            status_sender,
+        ));
+        RunningJob {
+            orders,
+            status,
+            task,
+        }
     }
 }
 
 impl JobHost {
-    /// Removes directories beside the volumes, and each volume that was created only for them.
+    /// Waits until the task of a cancelled job has exited, and then removes everything that the job has written.
+    async fn abandon(self, id: UploadId, job: v1::VolumeJob, task: Option<JoinHandle<()>>) {
+        if let Some(task) = task {
+            let _ = task.await;
+        }
+        self.discard(&job.volumes, move |directory| directory.written_by(id))
+            .await;
+        if job.action() == v1::volume_job::Action::Verify {
+            drop(self.remove_scratch(&job.volumes).await);
+        }
+    }
+
+    /// Removes the directories that `paths` selects beside each volume. If nothing else is left of a volume, it was
+    /// created only for them, and is removed too.
     async fn discard(
         &self,
         names: &[String],
@@ -138,23 +165,32 @@ impl JobHost {
             let Ok(Some(directory)) = self.volumes.open(store, name).await else {
                 continue;
             };
-            let own = directory.clone();
-            let paths = paths.clone();
-            let remove = move || {
-                paths(&own)
-                    .iter()
-                    .filter(|path| std::fs::remove_dir_all(path).is_ok())
-                    .count()
+            let removed = {
+                let directory = directory.clone();
+                let paths = paths.clone();
+                blocking(move || remove_directories(&paths(&directory))).await
             };
-            if blocking(remove).await.is_ok_and(|removed| removed > 0) {
-                let _claiming = self.volumes.claiming.lock().await;
-                if blocking(move || directory.is_unused())
-                    .await
-                    .unwrap_or_default()
-                {
-                    let _ = store.remove(name).await;
-                }
+            if !removed.is_ok_and(|count| count > 0) {
+                continue;
+            }
+            let _claiming = self.volumes.claiming.lock().await;
+            if blocking(move || directory.is_unused())
+                .await
+                .unwrap_or(false)
+            {
+                let _ = store.remove(name).await;
             }
         }
     }
+}
+
+/// Removes as many of these directories as possible, and returns their number. Blocks.
+fn remove_directories(paths: &[PathBuf]) -> usize {
+    let mut count = 0;
+    for path in paths {
+        if std::fs::remove_dir_all(path).is_ok() {
+            count += 1;
+        }
+    }
+    count
 }

@@ -1,4 +1,9 @@
-//! The mount table of a process, from `/proc/PID/mountinfo`. Everything here blocks.
+//! The mount table of a process, from `/proc/PID/mountinfo`.
+//!
+//! It says which file system has a path, and turns a path into a [`Location`] that is the same in all mount namespaces.
+//! The checks for other writers and for aliases compare such locations. Lookups in the table do not access the path,
+//! because a path on a network file system can hang. Only [`Mounts::resolve`] and [`Mounts::locate_device`] access
+//! paths. Reading the table blocks.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +17,7 @@ use rustix::fs::{Dev, makedev};
 use super::host_files;
 
 /// Types of file systems that several hosts mount at once.
-const SHARED: [&str; 19] = [
+const SHARED_FILE_SYSTEMS: [&str; 19] = [
     "afs",
     "beegfs",
     "ceph",
@@ -34,15 +39,15 @@ const SHARED: [&str; 19] = [
     "fuse.sshfs",
 ];
 
-/// Part of the path that `PrivateTmp=` mounts.
-const PRIVATE: &str = "/systemd-private-";
+/// Part of the path of each directory that systemd mounts for `PrivateTmp=`.
+const PRIVATE_TMP_MARK: &str = "/systemd-private-";
 
-/// A file, whichever mount or namespace leads to it. In order, the files below a directory follow it.
+/// Identifies a file, whichever mount or namespace leads to it. The files below a directory sort directly after it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Location {
     /// `None` outside of all known mounts.
     device: Option<Dev>,
-    /// From the root of the file system.
+    /// The path from the root of the file system.
     path: PathBuf,
 }
 
@@ -59,7 +64,7 @@ pub(super) struct Attachment {
     pub(super) mounted: Location,
 }
 
-/// The mounts by their mount points. Of several at one point, it has the topmost.
+/// The mounts by their mount points. If a mount point has several mounts, only the topmost is listed.
 #[derive(Debug, Default)]
 pub(super) struct Mounts(BTreeMap<PathBuf, MountLine>);
 
@@ -71,11 +76,51 @@ struct MountLine {
     is_writable: bool,
     kind: String,
     source: PathBuf,
-    /// Those of the file system.
+    /// The options of the file system, as opposed to those of this mount.
     options: String,
 }
 
 impl MountLine {
+    /// Parses a line of `mountinfo`, whose format proc_pid_mountinfo(5) describes. Also returns the mount point.
+    fn parse(line: &str) -> Option<(PathBuf, Self)> {
+        let (mount_fields, file_system_fields) = line.split_once(" - ")?;
+        // The first two fields are the ids of the mount and of its parent.
+        let mut mount_fields = mount_fields.split(' ').skip(2);
+        let mut file_system_fields = file_system_fields.split(' ');
+        let (major, minor) = mount_fields.next()?.split_once(':')?;
+        let root = unescape(mount_fields.next()?);
+        let point = unescape(mount_fields.next()?);
+        let mount = Self {
+            device: makedev(major.parse().ok()?, minor.parse().ok()?),
+            root,
+            is_writable: mount_fields.next()?.starts_with("rw"),
+            kind: file_system_fields.next()?.to_owned(),
+            source: unescape(file_system_fields.next()?),
+            options: file_system_fields.next()?.to_owned(),
+        };
+        Some((point, mount))
+    }
+
+    /// Returns the directory of this btrfs or ZFS file system that a new mount with these options would show. Returns
+    /// `None` if the options name the id of another subvolume than this mount has.
+    fn subvolume(&self, options: &str) -> Option<PathBuf> {
+        if let Some(path) = options
+            .split(',')
+            .find_map(|option| option.strip_prefix("subvol="))
+        {
+            return Some(Path::new("/").join(path));
+        }
+        let Some(id_option) = options
+            .split(',')
+            .find(|option| option.starts_with("subvolid="))
+        else {
+            return Some("/".into());
+        };
+        let has_same_id = self.options.split(',').any(|option| option == id_option);
+        has_same_id.then(|| self.root.clone())
+    }
+
+    /// Returns the location of a path that is relative to the mount point.
     fn location(&self, below: &Path) -> Location {
         Location {
             device: Some(self.device),
@@ -84,6 +129,16 @@ impl MountLine {
     }
 }
 
+/// Follows the links in the path of a device. Other sources, such as the name of a ZFS dataset, stay as they are.
+fn resolve_source(source: &Path) -> PathBuf {
+    if source.starts_with("/dev") {
+        host_files::resolve(source)
+    } else {
+        source.to_owned()
+    }
+}
+
+/// Decodes the octal escapes that the kernel uses in the paths of `mountinfo`.
 fn unescape(field: &str) -> PathBuf {
     let escapes = [
         ("\\040", " "),
@@ -91,97 +146,93 @@ fn unescape(field: &str) -> PathBuf {
         ("\\012", "\n"),
         ("\\134", "\\"),
     ];
-    let replace = |text: String, (from, to): &(&str, &str)| text.replace(from, to);
-    escapes.iter().fold(field.to_owned(), replace).into()
+    let mut path = field.to_owned();
+    for (escape, character) in escapes {
+        path = path.replace(escape, character);
+    }
+    path.into()
 }
 
 impl Mounts {
+    /// Returns the mounts of this process.
     pub(super) fn read() -> Self {
         let mut mounts = Self::default();
         mounts.add(Path::new("/proc/self"), Path::new("/"));
         mounts
     }
 
-    /// The same without the directories that systemd has made private, so with the files that all others see there.
+    /// Returns the mounts of this process without the directories that systemd has made private. Paths in those then
+    /// lead to the files that the rest of the host sees there.
     pub(super) fn of_host() -> Self {
         let text = fs::read("/proc/self/mountinfo").unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let mut mounts = Self::default();
-        for line in text.lines().filter(|line| !line.contains(PRIVATE)) {
+        for line in text.lines().filter(|line| !line.contains(PRIVATE_TMP_MARK)) {
             mounts.parse(line, Path::new("/"));
         }
         mounts
     }
 
-    /// Adds the mounts of a process. The kernel lists only those below its `root`, and relative to that. Returns
-    /// false if it has exited.
+    /// Adds the mounts of the process with this directory in `/proc`. The kernel lists only the mounts below the
+    /// process's `root`, and relative to it. Returns false if the process has exited.
     pub(super) fn add(&mut self, process: &Path, root: &Path) -> bool {
-        let text = fs::read(process.join("mountinfo"));
-        text.map(|text| self.parse(&String::from_utf8_lossy(&text), root))
-            .is_ok()
+        let Ok(text) = fs::read(process.join("mountinfo")) else {
+            return false;
+        };
+        self.parse(&String::from_utf8_lossy(&text), root);
+        true
     }
 
     fn parse(&mut self, text: &str, process_root: &Path) {
-        let line = |line: &str| {
-            let (own, general) = line.split_once(" - ")?;
-            let mut own = own.split(' ').skip(2);
-            let mut general = general.split(' ');
-            let (major, minor) = own.next()?.split_once(':')?;
-            let root = unescape(own.next()?);
-            let point = unescape(own.next()?);
-            let mount = MountLine {
-                device: makedev(major.parse().ok()?, minor.parse().ok()?),
-                root,
-                is_writable: own.next()?.starts_with("rw"),
-                kind: general.next()?.to_owned(),
-                source: unescape(general.next()?),
-                options: general.next()?.to_owned(),
-            };
-            Some((process_root.join(point.strip_prefix("/").ok()?), mount))
-        };
-        self.0.extend(text.lines().filter_map(line));
+        for (point, mount) in text.lines().filter_map(MountLine::parse) {
+            if let Ok(relative_point) = point.strip_prefix("/") {
+                self.0.insert(process_root.join(relative_point), mount);
+            }
+        }
     }
 
-    /// Also returns the path below the mount point.
-    fn of<'a>(&self, path: &'a Path) -> Option<(&MountLine, &'a Path)> {
+    /// Returns the innermost mount that contains the path, and the rest of the path below its mount point.
+    fn containing<'a>(&self, path: &'a Path) -> Option<(&MountLine, &'a Path)> {
         path.ancestors()
             .find_map(|point| Some((self.0.get(point)?, path.strip_prefix(point).ok()?)))
     }
 
-    /// It does not touch the path, whose server may hang.
+    /// Returns whether the path is on a file system that several hosts can mount at once.
     pub(super) fn is_shared(&self, path: &Path) -> bool {
-        self.of(path)
-            .is_some_and(|(mount, _)| SHARED.contains(&mount.kind.as_str()))
+        self.containing(path)
+            .is_some_and(|(mount, _)| SHARED_FILE_SYSTEMS.contains(&mount.kind.as_str()))
     }
 
     /// Returns whether systemd shows the daemon another directory here than the engine has.
     pub(super) fn is_private(&self, path: &Path) -> bool {
-        self.of(path)
-            .is_some_and(|(mount, _)| mount.root.to_string_lossy().contains(PRIVATE))
+        self.containing(path)
+            .is_some_and(|(mount, _)| mount.root.to_string_lossy().contains(PRIVATE_TMP_MARK))
     }
 
     pub(super) fn is_writable(&self, path: &Path) -> bool {
-        self.of(path).is_some_and(|(mount, _)| mount.is_writable)
+        self.containing(path)
+            .is_some_and(|(mount, _)| mount.is_writable)
     }
 
+    /// Returns the first mount point below the path. The path itself does not count.
     pub(super) fn below(&self, path: &Path) -> Option<&Path> {
-        self.all_below(path).next()
+        self.mount_points_below(path).next()
     }
 
-    fn all_below<'a>(&'a self, path: &Path) -> impl Iterator<Item = &'a Path> {
+    fn mount_points_below<'a>(&'a self, path: &Path) -> impl Iterator<Item = &'a Path> {
         let points = self.0.range(path.to_owned()..).map(|(point, _)| &**point);
         points
             .take_while(move |point| point.starts_with(path))
             .filter(move |point| *point != path)
     }
 
-    /// The path must have no links. It is not touched.
+    /// Returns the location of a path, which must have no symbolic links.
     pub(super) fn locate(&self, path: &Path) -> Location {
         let outside = || Location {
             device: None,
             path: path.to_owned(),
         };
-        self.of(path)
+        self.containing(path)
             .map_or_else(outside, |(mount, below)| mount.location(below))
     }
 
@@ -212,46 +263,36 @@ impl Mounts {
 
     /// Returns the path itself, and each file system that is mounted below it. The path must have no links.
     pub(super) fn locate_tree(&self, path: &Path) -> Vec<Location> {
-        let all = std::iter::once(path).chain(self.all_below(path));
-        all.map(|path| self.locate(path)).collect()
+        let paths = std::iter::once(path).chain(self.mount_points_below(path));
+        paths.map(|path| self.locate(path)).collect()
     }
 
-    /// Returns the files that a mount of a device or a dataset with these options would have.
+    /// Returns the trees of files that a mount of this device or dataset with these options would contain.
     pub(super) fn locate_device(&self, source: &Path, options: &str) -> Vec<Location> {
-        let resolve = |source: &Path| {
-            if source.starts_with("/dev") {
-                host_files::resolve(source)
-            } else {
-                source.to_owned()
+        let source = resolve_source(source);
+        let mut trees = Vec::new();
+        if source.is_absolute()
+            && let Ok(stat) = source.metadata()
+            && stat.file_type().is_block_device()
+        {
+            trees.push(Location {
+                device: Some(stat.rdev()),
+                path: "/".into(),
+            });
+        }
+        // The files of btrfs and ZFS have other device numbers than the block device. Only their mounts show those.
+        for mount in self.0.values() {
+            if matches!(mount.kind.as_str(), "btrfs" | "zfs")
+                && resolve_source(&mount.source) == source
+                && let Some(path) = mount.subvolume(options)
+            {
+                trees.push(Location {
+                    device: Some(mount.device),
+                    path,
+                });
             }
-        };
-        let source = resolve(source);
-        let stat = source.is_absolute().then(|| source.metadata().ok());
-        let block = stat.flatten().filter(|it| it.file_type().is_block_device());
-        let whole = block.map(|found| Location {
-            device: Some(found.rdev()),
-            path: "/".into(),
-        });
-        // btrfs and ZFS have device numbers of their own.
-        let option = |start: &str| options.split(',').find(|one| one.starts_with(start));
-        let mounted = self.0.values().filter(|mount| {
-            matches!(mount.kind.as_str(), "btrfs" | "zfs") && resolve(&mount.source) == source
-        });
-        let parts = mounted.filter_map(|mount| {
-            let path = match (option("subvol="), option("subvolid=")) {
-                (Some(named), _) => Path::new("/").join(named.split_once('=')?.1),
-                (None, Some(id)) => {
-                    let has_id = mount.options.split(',').any(|one| one == id);
-                    has_id.then(|| mount.root.clone())?
-                }
-                (None, None) => "/".into(),
-            };
-            Some(Location {
-                device: Some(mount.device),
-                path,
-            })
-        });
-        whole.into_iter().chain(parts).collect()
+        }
+        trees
     }
 }
 
@@ -339,10 +380,7 @@ mod tests {
                  8 7 8:1 / /host ro - ext4 /dev/sda1 rw\n\
                  9 8 8:2 / {point} rw - xfs /dev/sdb rw\n"
             );
-            let writable: Vec<_> = parsed(&text, "/")
-                .writable_attachments()
-                .into_iter()
-                .collect();
+            let writable: Vec<_> = parsed(&text, "/").writable_attachments().collect();
             assert_eq!(writable.len(), 1);
             assert_eq!(host.attachments().eq(writable), is_inherited, "{point}");
         }

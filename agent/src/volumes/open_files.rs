@@ -1,5 +1,8 @@
-//! Finds the files that the processes of this host write to, as `fuser` does. It reads only `/proc`, and touches no
-//! file. Everything here blocks.
+//! Finds the files that the processes of this host may write to, as `fuser` does.
+//!
+//! The [checks for other writers](super::writer_checks) call [`scan`]. It reads only `/proc` and never accesses the
+//! files themselves. Paths are turned into [`Location`]s, so they can be compared across mount namespaces. All
+//! functions block.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,24 +22,26 @@ use rustix::{
 use super::mounts::{Attachment, Location, Mounts};
 
 /// The kernel appends this to the path of a file that has no name any more.
-const DELETED: &str = " (deleted)";
+const DELETED_SUFFIX: &str = " (deleted)";
 
-/// Part of the cgroup of a snap's program. Those mount `/home`, `/mnt` and more, whether they use them or not.
+/// Part of the cgroup's name for a program of a snap. Such programs mount `/home`, `/mnt` and more, whether they use
+/// them or not.
 const SNAP_CGROUP: &str = "/snap.";
 
-/// The processes whose `maps` a scan is reading. That hangs while one waits for a dead file server in `mmap` or
-/// `exec`, so later scans leave their mappings out.
-static READING: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+/// The processes whose `maps` file a scan is reading. That read hangs while the process waits for a dead file server in
+/// `mmap` or `exec`, so later scans skip the mappings of these processes.
+static MAPS_BEING_READ: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
+/// How a process can write to a file or a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OpenMode {
-    /// As a log or a download is.
+    /// The file is open only for writing, as is usual for a log or a download.
     WriteOnly,
-    /// As the files of a database are. A shared mapping counts, too.
+    /// The file is open for reading and writing, as is usual for a database, or has a shared writable mapping.
     ReadWrite,
     /// The working directory, on a writable mount.
     WorkingDirectory,
-    /// A writable mount of a process whose namespace has a root of its own. It follows a directory that is renamed.
+    /// A writable mount in a namespace that has its own root. The mount keeps its directory when that is renamed.
     Mount,
 }
 
@@ -44,9 +49,9 @@ pub(super) enum OpenMode {
 pub(super) struct Process {
     pub(super) id: u32,
     pub(super) name: String,
-    /// Has the id of its container.
+    /// The content of `/proc/PID/cgroup`. For a process of a container, it contains the container's id.
     pub(super) cgroups: String,
-    /// It has a root of its own, whichever engine has started it, and is no program of a snap.
+    /// True if the process has its own root directory and is not a program of a snap. Any engine may have started it.
     pub(super) is_in_container: bool,
     pub(super) files: BTreeSet<(Location, OpenMode)>,
 }
@@ -54,92 +59,116 @@ pub(super) struct Process {
 #[derive(Debug, Default)]
 struct MountNamespace {
     mounts: Mounts,
-    /// The roots of the processes whose mounts it has. After `chroot`, only others list the mount with the root.
+    /// The root directories of the processes whose mounts are in `mounts`. A process lists only the mounts below its
+    /// root, so after `chroot` the mount that contains this root has to come from another process.
     roots: BTreeSet<PathBuf>,
     has_ignored_process: bool,
-    /// Each with the paths of its files.
+    /// The processes, each with the paths that it may write to. Their `files` are still empty.
     processes: Vec<(Process, BTreeSet<(PathBuf, OpenMode)>)>,
 }
 
-/// Without `CAP_SYS_PTRACE`, a scan misses the processes of other users, and those with more capabilities.
+/// Returns whether the daemon has `CAP_SYS_PTRACE`. Without it, a scan misses the processes of other users and those
+/// with more capabilities.
 pub(super) fn sees_all_processes() -> bool {
-    capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_PTRACE))
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_PTRACE))
 }
 
-/// Leaves out Muster's own processes, and the containers whose cgroups `is_ignored` accepts.
+/// Returns the processes of this host with the files that they may write to. Skips Muster's own processes, and the
+/// containers for whose cgroups `is_ignored` returns true.
 pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
-    let own = Path::new("/proc/self");
-    let own_binary = binary(own);
-    let own_ids = fs::read_link(own.join("ns/pid")).ok();
-    let mut namespaces = BTreeMap::<_, MountNamespace>::new();
-    let mut inspect = |entry: fs::DirEntry| {
+    let daemon = Path::new("/proc/self");
+    let mut scanner = ProcessScanner {
+        daemon_binary: binary(daemon),
+        daemon_pid_namespace: fs::read_link(daemon.join("ns/pid")).ok(),
+        namespaces: BTreeMap::new(),
+    };
+    // The host's mounts are read before and after the scan, because it may gain or lose one meanwhile.
+    let mut host_attachments: BTreeSet<_> = Mounts::of_host().attachments().collect();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        scanner.inspect(&entry, &is_ignored);
+    }
+    let host = Mounts::of_host();
+    host_attachments.extend(host.attachments());
+    let host_root = host.locate(Path::new("/"));
+    let namespaces = scanner.namespaces.into_values();
+    namespaces
+        .flat_map(|namespace| namespace.locate(&host_root, &host_attachments))
+        .collect()
+}
+
+/// The state of one scan.
+struct ProcessScanner {
+    daemon_binary: Option<String>,
+    daemon_pid_namespace: Option<PathBuf>,
+    /// The mount namespaces, by the target of `/proc/PID/ns/mnt`.
+    namespaces: BTreeMap<PathBuf, MountNamespace>,
+}
+
+impl ProcessScanner {
+    /// Adds the process with this entry in `/proc` to its mount namespace. Returns `None` if the entry is not a process
+    /// that can be read. A process may exit at any step.
+    fn inspect(&mut self, entry: &fs::DirEntry, is_ignored: &impl Fn(&str) -> bool) -> Option<()> {
         let id = entry.file_name().to_str()?.parse().ok()?;
         let dir = entry.path();
         let binary = binary(&dir)?;
         let cgroups = text(&dir.join("cgroup"))?;
-        let namespace = dir.join("ns/mnt");
         let root = fs::read_link(dir.join("root")).ok()?;
-        let namespace = namespaces
-            .entry(fs::read_link(namespace).ok()?)
-            .or_default();
+        let namespace_id = fs::read_link(dir.join("ns/mnt")).ok()?;
+        let namespace = self.namespaces.entry(namespace_id).or_default();
         if !namespace.roots.contains(&root) && namespace.mounts.add(&dir, &root) {
             namespace.roots.insert(root);
         }
         if is_ignored(&cgroups) {
             namespace.has_ignored_process = true;
-        } else if Some(binary) != own_binary {
-            let paths = paths(&dir);
-            let has_own_ids = Some(fs::read_link(dir.join("ns/pid")).ok()?) != own_ids;
+        } else if Some(binary) != self.daemon_binary {
+            let paths = written_paths(&dir);
+            let pid_namespace = fs::read_link(dir.join("ns/pid")).ok()?;
+            let has_other_pid_namespace = Some(pid_namespace) != self.daemon_pid_namespace;
             let process = Process {
                 id,
                 name: text(&dir.join("comm"))?.trim_end().to_owned(),
-                is_in_container: has_own_ids || !cgroups.contains(SNAP_CGROUP),
+                // `MountNamespace::locate` clears this unless the namespace has its own root.
+                is_in_container: has_other_pid_namespace || !cgroups.contains(SNAP_CGROUP),
                 cgroups,
                 files: BTreeSet::new(),
             };
             namespace.processes.push((process, paths));
         }
         Some(())
-    };
-    // The host may gain or lose a mount during the scan.
-    let mut inherited: BTreeSet<_> = Mounts::of_host().attachments().into_iter().collect();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        // The process may exit at any step.
-        let _exited = inspect(entry);
     }
-    let host = Mounts::of_host();
-    inherited.extend(host.attachments());
-    let root = host.locate(Path::new("/"));
-    let all = namespaces.into_values();
-    all.flat_map(|namespace| namespace.locate(&root, &inherited))
-        .collect()
 }
 
 impl MountNamespace {
-    /// A container that mounts a directory of the host inherits the mounts below it. Those do not count.
-    fn locate(self, host_root: &Location, inherited: &BTreeSet<Attachment>) -> Vec<Process> {
+    /// Returns the processes of this namespace with the locations of their files.
+    ///
+    /// In a namespace with its own root, each writable mount counts for all processes. The exception is a mount that is
+    /// attached as it is on the host, because a container that mounts a directory inherits the mounts below it.
+    fn locate(self, host_root: &Location, host_attachments: &BTreeSet<Attachment>) -> Vec<Process> {
         let mounts = &self.mounts;
         let has_own_root = mounts.locate(Path::new("/")) != *host_root;
-        // The process of an `exec` enters the namespace before the cgroup.
+        // The whole namespace of an ignored container is skipped, because the process of an `exec` enters the namespace
+        // before it enters the cgroup.
         if has_own_root && self.has_ignored_process {
             return Vec::new();
         }
-        let own = mounts
-            .writable_attachments()
-            .filter(|one| has_own_root && !inherited.contains(one));
-        let own: Vec<_> = own.map(|one| (one.mounted, OpenMode::Mount)).collect();
-        let located = self.processes.into_iter().map(|(process, paths)| {
-            let written = paths.into_iter().filter(|(path, mode)| {
-                *mode != OpenMode::WorkingDirectory || mounts.is_writable(path)
-            });
-            let files = written.map(|(path, mode)| (mounts.locate(&path), mode));
-            Process {
-                is_in_container: process.is_in_container && has_own_root,
-                files: files.chain(own.iter().cloned()).collect(),
-                ..process
+        let mut writable_mounts = Vec::new();
+        for attachment in mounts.writable_attachments() {
+            if has_own_root && !host_attachments.contains(&attachment) {
+                writable_mounts.push((attachment.mounted, OpenMode::Mount));
             }
-        });
-        located.collect()
+        }
+        let mut processes = Vec::new();
+        for (mut process, paths) in self.processes {
+            process.is_in_container &= has_own_root;
+            for (path, mode) in paths {
+                if mode != OpenMode::WorkingDirectory || mounts.is_writable(&path) {
+                    process.files.insert((mounts.locate(&path), mode));
+                }
+            }
+            process.files.extend(writable_mounts.iter().cloned());
+            processes.push(process);
+        }
+        processes
     }
 }
 
@@ -147,40 +176,56 @@ pub(super) fn text(file: &Path) -> Option<String> {
     Some(String::from_utf8_lossy(&fs::read(file).ok()?).into_owned())
 }
 
-/// An upgrade does not change the result. `None` for a thread of the kernel.
+/// Returns the path of the process's executable, also after an upgrade has replaced that file. Returns `None` for a
+/// thread of the kernel.
 fn binary(process: &Path) -> Option<String> {
     let path = fs::read_link(process.join("exe")).ok()?;
-    Some(path.to_string_lossy().trim_end_matches(DELETED).to_owned())
+    Some(
+        path.to_string_lossy()
+            .trim_end_matches(DELETED_SUFFIX)
+            .to_owned(),
+    )
 }
 
-/// The paths begin at the root of the process's mount namespace.
-fn paths(process: &Path) -> BTreeSet<(PathBuf, OpenMode)> {
+/// Returns the files that a process has opened or mapped for writing, and its working directory. The paths begin at the
+/// root of the process's mount namespace.
+fn written_paths(process: &Path) -> BTreeSet<(PathBuf, OpenMode)> {
     let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten();
-    let mut found: BTreeSet<_> = descriptors
+    let mut paths: BTreeSet<_> = descriptors
         .flatten()
-        .filter_map(|descriptor| {
-            let path = fs::read_link(descriptor.path()).ok()?;
-            // The link of a descriptor has its access mode as permissions.
-            let stat = path.is_absolute().then(|| descriptor.metadata())?.ok()?;
-            let rights = Mode::from_raw_mode(stat.mode());
-            let mode = if rights.contains(Mode::RUSR) {
-                OpenMode::ReadWrite
-            } else {
-                OpenMode::WriteOnly
-            };
-            rights.contains(Mode::WUSR).then_some((path, mode))
-        })
+        .filter_map(|descriptor| written_file(&descriptor))
         .collect();
     let mut maps = Vec::new();
-    if READING.locked().insert(process.to_owned()) {
+    if MAPS_BEING_READ.locked().insert(process.to_owned()) {
         maps = fs::read(process.join("maps")).unwrap_or_default();
-        READING.locked().remove(process);
+        MAPS_BEING_READ.locked().remove(process);
     }
     let mapped = maps.split(|byte| *byte == b'\n').filter_map(mapped_file);
-    found.extend(mapped.map(|path| (path.to_owned(), OpenMode::ReadWrite)));
-    let directory = fs::read_link(process.join("cwd"));
-    found.extend(directory.map(|path| (path, OpenMode::WorkingDirectory)));
-    found
+    paths.extend(mapped.map(|path| (path.to_owned(), OpenMode::ReadWrite)));
+    if let Ok(directory) = fs::read_link(process.join("cwd")) {
+        paths.insert((directory, OpenMode::WorkingDirectory));
+    }
+    paths
+}
+
+/// Returns the file of an entry in `/proc/PID/fd`, if it is open for writing.
+fn written_file(descriptor: &fs::DirEntry) -> Option<(PathBuf, OpenMode)> {
+    let path = fs::read_link(descriptor.path()).ok()?;
+    // Sockets and pipes have names such as `socket:[123]`.
+    if !path.is_absolute() {
+        return None;
+    }
+    // The permissions of the link show the access mode of the descriptor.
+    let rights = Mode::from_raw_mode(descriptor.metadata().ok()?.mode());
+    if !rights.contains(Mode::WUSR) {
+        return None;
+    }
+    let mode = if rights.contains(Mode::RUSR) {
+        OpenMode::ReadWrite
+    } else {
+        OpenMode::WriteOnly
+    };
+    Some((path, mode))
 }
 
 /// Returns the file of a line of `maps`, if writes to the memory reach it.

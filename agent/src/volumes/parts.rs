@@ -1,5 +1,9 @@
-//! Prepares the volumes of a project for a task: delivers the project's files, and turns the part of a volume into a
-//! bind mount, which every engine has.
+//! Prepares the volumes of a project for a task.
+//!
+//! A task's actor calls [`Volumes::provide`] after the claims. It [delivers](super::delivery) the project's files into
+//! the volumes. A mount of only a part of a volume, which is a path in it or its single file, is turned into a bind
+//! mount, because every engine supports those. The path of a part is checked without following symbolic links, because
+//! tasks can create links in the volume.
 
 use std::{
     borrow::Cow,
@@ -21,24 +25,29 @@ use muster_types::{
 };
 use rustix::fs::{AtFlags, CWD, linkat};
 
-use super::{Volumes, blocking, delivery, of_disk, removed::RemovedData};
+use super::{Volumes, blocking, delivery, disk_error, removed::RemovedData};
 use crate::{
     executor::{ExecutorError, Result, volumes::VolumeStore},
     files::Files,
 };
 
-/// Directory of a container with the volumes that it has a single file of. The engine counts them as used.
-const HELD: &str = "/dev/muster";
+/// The directory in a container at which a volume is also mounted whole if the container uses only its single file. The
+/// engine then counts the volume as used.
+const VOLUME_REFERENCE_DIR: &str = "/dev/muster";
 
+/// The step of a task at which its volumes are provided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// The task's predecessor may still run, so only an empty volume gets files.
+    /// The container is about to be created. The task's predecessor may still run, so files are delivered only if the
+    /// volume has had no delivery or lacks the mounted part.
     Preparation,
+    /// The container is about to start. Files are always delivered.
     Start,
 }
 
 impl Volumes {
-    /// Must follow the claims. Returns the warnings of the deliveries.
+    /// Delivers the project's files, and replaces the mounts of parts in `assignment` with bind mounts. Returns the
+    /// warnings of the deliveries. The task's volumes must have been claimed.
     pub(crate) async fn provide(
         &self,
         assignment: &mut Cow<'_, Assignment>,
@@ -49,40 +58,51 @@ impl Volumes {
         let mut warnings = Vec::new();
         for (index, mount) in template.spec.container.mounts.iter().enumerate() {
             let seed = files.seed(assignment, &mount.target);
-            let (MountSource::Volume { name, options }, Some(store)) =
-                (&mount.source, self.executor.volumes())
-            else {
+            let MountSource::Volume { name, options } = &mount.source else {
+                continue;
+            };
+            let Some(store) = self.executor.volumes() else {
                 continue;
             };
             if seed.is_none() && options.part.is_none() {
                 continue;
             }
-            let whole = VolumeOptions {
+            let whole_volume = VolumeOptions {
                 part: None,
                 ..options.clone()
             };
-            let data = store.create(name, &whole).await?.data.ok_or_else(|| {
-                ExecutorError::Rejected(format!(
-                    "volume {name} exists on this node with a driver or options; remove it"
-                ))
-            })?;
+            let data = store
+                .create(name, &whole_volume)
+                .await?
+                .data
+                .ok_or_else(|| {
+                    ExecutorError::Rejected(format!(
+                        "volume {name} exists on this node with a driver or options; remove it"
+                    ))
+                })?;
             let claiming = Arc::clone(&self.claiming).lock_owned().await;
             let part = options.part.clone();
-            // An interrupted delivery may have left files, and their names must be free.
+            // An interrupted delivery may have set files aside, and this one may need the same names.
             self.keep_project_files(store, name, &data).await?;
-            let delivered = data.clone();
-            let prepared = blocking(move || (prepare(&delivered, seed, part, moment), claiming));
+            let prepared = {
+                let data = data.clone();
+                // The guard goes to the blocking thread and back, so the lock stays held if this future is dropped.
+                blocking(move || (prepare(&data, seed, part, moment), claiming))
+            };
             let (prepared, _claiming) = prepared.await?;
             self.keep_project_files(store, name, &data).await?;
-            let (found, source) = prepared.map_err(|error| {
+            let (delivery_warnings, source) = prepared.map_err(|error| {
                 ExecutorError::Failed(format!(
                     "volume {name} cannot be prepared: {}",
-                    of_disk(&error)
+                    disk_error(&error)
                 ))
             })?;
-            for one in found {
-                let new = one.describe(name, options.part == Some(VolumePart::File));
-                warnings.extend((!warnings.contains(&new)).then_some(new));
+            let is_one_file = options.part == Some(VolumePart::File);
+            for warning in delivery_warnings {
+                let message = warning.describe(name, is_one_file);
+                if !warnings.contains(&message) {
+                    warnings.push(message);
+                }
             }
             let Some(source) = source else { continue };
             let mounts = &mut Arc::make_mut(&mut assignment.to_mut().template)
@@ -90,14 +110,16 @@ impl Volumes {
                 .container
                 .mounts;
             mounts[index].source = MountSource::bind(source.to_string_lossy());
-            mounts.extend((options.part == Some(VolumePart::File)).then(|| Mount {
-                source: MountSource::Volume {
-                    name: name.clone(),
-                    options: whole,
-                },
-                target: format!("{HELD}/{index}"),
-                read_only: true,
-            }));
+            if is_one_file {
+                mounts.push(Mount {
+                    source: MountSource::Volume {
+                        name: name.clone(),
+                        options: whole_volume,
+                    },
+                    target: format!("{VOLUME_REFERENCE_DIR}/{index}"),
+                    read_only: true,
+                });
+            }
         }
         Ok(warnings)
     }
@@ -121,11 +143,12 @@ impl Volumes {
         let added = blocking(move || {
             RemovedData::new(place).add(id, &name, FormerOrigin::ProjectFiles, &files, None)
         });
-        added.await?.map(drop).map_err(|error| of_disk(&error))
+        added.await?.map(drop).map_err(|error| disk_error(&error))
     }
 }
 
-/// Returns the warnings of the delivery, and the path of the part.
+/// Delivers the archive `seed` if that is due, and creates the part if it is missing. Returns the warnings of the
+/// delivery, and the path to mount for the part. Blocks.
 fn prepare(
     data: &Path,
     seed: Option<PathBuf>,
@@ -133,50 +156,58 @@ fn prepare(
     moment: Moment,
 ) -> io::Result<(Vec<delivery::DeliveryWarning>, Option<PathBuf>)> {
     let mut warnings = Vec::new();
-    let below = part.as_ref().map(|part| match part {
+    let is_one_file = part == Some(VolumePart::File);
+    let part_path = part.as_ref().map(|part| match part {
         VolumePart::File => VolumePart::FILE,
         VolumePart::Below(path) => path,
     });
     // The container cannot be created without its part.
     let is_due = moment == Moment::Start
         || !delivery::has_begun(data)
-        || below.is_some_and(|path| !data.join(path).exists());
-    if let Some(seed) = seed.filter(|_| is_due) {
+        || part_path.is_some_and(|path| !data.join(path).exists());
+    if is_due && let Some(seed) = seed {
         let mut tree = Tree::unpack(&fs::read(seed)?)?;
-        if part == Some(VolumePart::File) {
-            let file = tree
-                .0
-                .remove(Path::new(""))
-                .map(|file| (VolumePart::FILE.into(), file));
-            tree = Tree(
-                file.into_iter()
-                    .chain([(PathBuf::new(), TreeNode::empty_directory())])
-                    .collect(),
-            );
+        if is_one_file {
+            tree = wrap_in_directory(tree);
         }
         warnings = delivery::deliver(data, &tree)?;
     }
-    if part == Some(VolumePart::File) {
-        // This fails if anything has the name.
+    if is_one_file {
+        // This fails if the file exists, or anything else with its name.
         let _ = File::create_new(data.join(VolumePart::FILE));
     }
-    let source = below.map(|path| match open_below(data, path.as_ref())? {
-        entry if entry.metadata()?.is_file() => link_file(data, path, &entry),
-        _ if part == Some(VolumePart::File) => {
-            Err(io::Error::other("its file was replaced by something else"))
-        }
-        _ => Ok(data.join(path)),
-    });
-    Ok((warnings, source.transpose()?))
+    let Some(part_path) = part_path else {
+        return Ok((warnings, None));
+    };
+    let entry = open_below(data, part_path.as_ref())?;
+    let source = if entry.metadata()?.is_file() {
+        link_file(data, part_path, &entry)?
+    } else if is_one_file {
+        return Err(io::Error::other("its file was replaced by something else"));
+    } else {
+        data.join(part_path)
+    };
+    Ok((warnings, Some(source)))
 }
 
-/// Start of the names that [`link_file`] creates.
-pub(super) const MOUNTED: &str = "mounted-";
+/// Turns a tree whose root is a single file into a directory that contains this file.
+fn wrap_in_directory(mut tree: Tree) -> Tree {
+    let mut directory = Tree([(PathBuf::new(), TreeNode::empty_directory())].into());
+    if let Some(file) = tree.0.remove(Path::new("")) {
+        directory.0.insert(VolumePart::FILE.into(), file);
+    }
+    directory
+}
 
-/// Returns a hard link beside the data. A container that mounts the whole volume could replace the file itself with
-/// a symbolic link, which the engine would follow on the host.
+/// Prefix of the names that [`link_file`] creates.
+pub(super) const FILE_LINK_PREFIX: &str = "mounted-";
+
+/// Creates a hard link to the file beside the data, and returns its path.
+///
+/// The file's own path must not be mounted. A container that mounts the whole volume could replace the file with a
+/// symbolic link, which the engine would follow on the host.
 fn link_file(data: &Path, path: &str, file: &File) -> io::Result<PathBuf> {
-    let link = data.with_file_name(format!("{MOUNTED}{}", word(path, usize::MAX)));
+    let link = data.with_file_name(format!("{FILE_LINK_PREFIX}{}", word(path, usize::MAX)));
     let temporary = link.with_extension("new");
     let _ = fs::remove_file(&temporary);
     linkat(CWD, path_of(file), CWD, &temporary, AtFlags::SYMLINK_FOLLOW)?;
@@ -186,13 +217,15 @@ fn link_file(data: &Path, path: &str, file: &File) -> io::Result<PathBuf> {
     Ok(link)
 }
 
-/// Creates a missing directory, as Docker Engine does for a path of the host.
+/// Opens a path in the volume, and fails at any symbolic link. Missing directories are created, as Docker Engine does
+/// for a path of the host.
 fn open_below(data: &Path, path: &Path) -> io::Result<File> {
     let mut directory = File::open(data)?;
     for name in path {
         let is_new = match fs::create_dir(path_of(&directory).join(name)) {
+            Ok(()) => true,
             Err(error) if error.kind() == ErrorKind::AlreadyExists => false,
-            created => created.map(|()| true)?,
+            Err(error) => return Err(error),
         };
         directory = handle(&directory, name)?;
         if directory.metadata()?.is_symlink() {

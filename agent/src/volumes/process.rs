@@ -1,4 +1,8 @@
-//! Starts a volume process and talks to it. [`muster_proto::volume_process`] has the protocol.
+//! Starts a volume process and communicates with it. [`muster_proto::volume_process`] describes the protocol.
+//!
+//! Each job has its own process, which is this binary running the crate `muster_backup`. Its standard input is the
+//! control socket, which carries the job, the releases and the statuses. Its standard output is a socket for bulk data.
+//! The process exits when the control socket closes, so it does not outlive the daemon.
 
 use std::{io, os::fd::OwnedFd, process::Stdio};
 
@@ -18,18 +22,21 @@ const STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Maximum output of [`run_job`], which is held in memory.
 const OUTPUT_BYTES_MAX: u64 = 1 << 30;
 
-/// The process exits when this is dropped. It is not killed, because it may have containers to thaw.
+/// A running volume process. It exits by itself when this is dropped. Dropping does not kill it, because it may have
+/// containers to thaw.
 #[derive(Debug)]
 pub(super) struct VolumeProcess {
     child: Child,
     control: UnixStream,
+    /// The bytes from the control socket that are not yet a complete status.
     received: Vec<u8>,
 }
 
+/// Returns the daemon's end and the process's end of a new connection.
 fn socket_pair() -> io::Result<(UnixStream, OwnedFd)> {
-    let (own, other) = std::os::unix::net::UnixStream::pair()?;
-    own.set_nonblocking(true)?;
-    Ok((UnixStream::from_std(own)?, other.into()))
+    let (daemon_end, process_end) = std::os::unix::net::UnixStream::pair()?;
+    daemon_end.set_nonblocking(true)?;
+    Ok((UnixStream::from_std(daemon_end)?, process_end.into()))
 }
 
 pub(super) fn failed(error: impl Into<String>) -> v1::VolumeJobStatus {
@@ -45,35 +52,44 @@ pub(super) fn is_final(status: &v1::VolumeJobStatus) -> bool {
 }
 
 impl VolumeProcess {
-    /// Also returns the socket for bulk data.
+    /// Starts a process for the job. Also returns the socket for bulk data.
     pub(super) async fn start(job: &v1::VolumeJob) -> Result<(Self, UnixStream), String> {
-        let start = async {
-            let (mut control, input) = socket_pair()?;
-            let (data, output) = socket_pair()?;
-            let child = Command::new(muster_process::OWN_BINARY)
-                .arg0("muster")
-                .arg(PROCESS)
-                .process_group(0)
-                .stdin(input)
-                .stdout(output)
-                .stderr(Stdio::inherit())
-                .spawn()?;
-            control.write_all(&frame(job)).await?;
-            Ok::<_, io::Error>((
-                Self {
-                    child,
-                    control,
-                    received: Vec::new(),
-                },
-                data,
-            ))
-        };
-        start.await.map_err(|error| {
+        Self::spawn(job).await.map_err(|error| {
             format!("the volume process cannot start: {error}; check the host's memory and limits")
         })
     }
 
-    /// Cancel-safe.
+    async fn spawn(job: &v1::VolumeJob) -> io::Result<(Self, UnixStream)> {
+        let (mut control, input) = socket_pair()?;
+        let (data, output) = socket_pair()?;
+        let child = Command::new(muster_process::OWN_BINARY)
+            .arg0("muster")
+            .arg(PROCESS)
+            .process_group(0)
+            .stdin(input)
+            .stdout(output)
+            .stderr(Stdio::inherit())
+            .spawn()?;
+        control.write_all(&frame(job)).await?;
+        let process = Self {
+            child,
+            control,
+            received: Vec::new(),
+        };
+        Ok((process, data))
+    }
+
+    /// Waits for a final status, and skips the others.
+    async fn final_status(&mut self) -> v1::VolumeJobStatus {
+        loop {
+            let status = self.status().await;
+            if is_final(&status) {
+                return status;
+            }
+        }
+    }
+
+    /// Waits for the next status. Returns a failure if the process has exited. Cancel-safe.
     pub(super) async fn status(&mut self) -> v1::VolumeJobStatus {
         loop {
             if let Some((length, rest)) = self.received.split_first_chunk()
@@ -91,6 +107,7 @@ impl VolumeProcess {
         }
     }
 
+    /// Makes the process exit and waits for that. Kills it after [`STOP_TIMEOUT`].
     pub(super) async fn stop(mut self) {
         drop(self.control);
         if tokio::time::timeout(STOP_TIMEOUT, self.child.wait())
@@ -101,7 +118,8 @@ impl VolumeProcess {
         }
     }
 
-    /// The next status shows whether the process still runs.
+    /// Lets the process make its last pass, during which it freezes these cgroups. For a job with input, it confirms
+    /// that the input is complete. A failure is ignored, because the next status shows whether the process still runs.
     pub(super) async fn release(&mut self, freezers: Vec<String>) {
         let release = v1::VolumeJobRelease {
             freezers,
@@ -110,6 +128,7 @@ impl VolumeProcess {
         let _ = self.control.write_all(&frame(&release)).await;
     }
 
+    /// Lets a backup remove older backups.
     pub(super) async fn permit_removal(&mut self) {
         let release = v1::VolumeJobRelease {
             freezers: Vec::new(),
@@ -130,14 +149,6 @@ pub async fn run_job(job: &v1::VolumeJob, input: &[u8]) -> (v1::VolumeJobStatus,
     }
     let mut output = Vec::new();
     let read = async { data.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await };
-    let last = async {
-        loop {
-            let status = process.status().await;
-            if is_final(&status) {
-                return status;
-            }
-        }
-    };
-    let (status, _read) = tokio::join!(last, read);
+    let (status, _read) = tokio::join!(process.final_status(), read);
     (status, output)
 }

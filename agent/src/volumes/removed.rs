@@ -8,8 +8,9 @@
 //! | `record.json` | the volume, the origin, and the age |
 //! | `data` | the files, unless the record names a place beside a path of the host |
 //!
-//! The age grows only while the daemon runs, so neither a wrong clock nor a host that was off ends the seven days. The
-//! record is written before the files move, so a crash leaves no files without one. Everything here blocks.
+//! Removals and deliveries add items, and [a loop](super::former) ages and deletes them. The age grows only while the
+//! daemon runs, so neither a wrong clock nor a host that was switched off shortens the seven days. The record is
+//! written before the files are moved, so a crash never leaves files without a record. All functions block.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -35,11 +36,11 @@ const DATA: &str = "data";
 struct Record {
     volume: String,
     origin: FormerOrigin,
-    /// In milliseconds since the Unix epoch. It is only shown.
+    /// The time of the removal, in milliseconds since the Unix epoch. It is shown to users and decides nothing.
     removed_at: u64,
-    /// The daemon's running time since then.
+    /// The time for which the daemon has run since the removal.
     age_ms: u64,
-    /// Set for files that stay on the file system of a path.
+    /// The path of the files, if they have stayed beside a path of the host instead of moving to `data`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     place: Option<PathBuf>,
 }
@@ -114,7 +115,7 @@ impl RemovedData {
         Self { dir }
     }
 
-    /// Moves the files here. With a `place`, it renames them to that path instead.
+    /// Adds an item and moves `files` into it. With a `place`, the files are renamed to that path instead.
     pub(super) fn add(
         &self,
         id: UploadId,
@@ -152,8 +153,8 @@ impl RemovedData {
         Some(RemovedItem { id, dir, record })
     }
 
-    /// An item with a damaged record is left alone.
-    pub(super) fn all(&self) -> io::Result<Vec<RemovedItem>> {
+    /// Lists all items. An item with a damaged record is not listed, so it never expires.
+    pub(super) fn items(&self) -> io::Result<Vec<RemovedItem>> {
         let entries = match fs::read_dir(&self.dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -169,7 +170,7 @@ impl RemovedData {
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or_default();
         let mut expired = Vec::new();
         for mut item in ids.iter().filter_map(|id| self.find(*id)) {
-            // Its disk is not mounted. Without the record, nobody would find the files again.
+            // The disk with the files is not mounted. If the record expired now, nobody would find them again.
             if item.record.place.is_some() && !item.has_data() {
                 continue;
             }
@@ -215,7 +216,7 @@ mod tests {
         for _day in 0..6 {
             assert!(removed.age(&ids, DAY).is_empty());
         }
-        let items = removed.all().expect("listed");
+        let items = removed.items().expect("listed");
         assert!(
             items
                 .iter()
@@ -234,6 +235,6 @@ mod tests {
             item.delete().expect("deleted");
             assert!(!item.has_data());
         }
-        assert!(removed.all().expect("listed").is_empty());
+        assert!(removed.items().expect("listed").is_empty());
     }
 }

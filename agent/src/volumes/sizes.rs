@@ -1,5 +1,8 @@
-//! Sizes of volumes. They are measured only on request, on threads of their own, and the request does not
-//! wait for a large volume. It gets the result of an earlier measurement, or none.
+//! Measures the sizes of volumes and the times of their last changes.
+//!
+//! Surveys and listings use [`Sizes`], which measures only on request and on threads of its own. A request never waits
+//! for a large volume. It gets the result of an earlier measurement, or none. Checks that protect data call [`measure`]
+//! directly, so they never see an old result.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -29,17 +32,17 @@ const NICENESS: i32 = 19;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size {
     pub(crate) bytes: u64,
-    /// Without the holes of sparse files.
+    /// The space on the disk, which does not include the holes of sparse files.
     pub(crate) allocated_bytes: u64,
-    /// The latest change of any entry, in milliseconds since the Unix epoch.
+    /// The latest `mtime` of any entry, in milliseconds since the Unix epoch.
     pub(crate) modified_ms: u64,
-    /// The same by `ctime`, which `cp -p` and `rsync -a` cannot set back.
+    /// The latest `ctime` of any entry, in the same unit. Tools such as `cp -p` and `rsync -a` cannot set it back.
     pub(crate) changed_ms: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sizes {
-    known: Arc<Mutex<HashMap<PathBuf, Measurement>>>,
+    measurements: Arc<Mutex<HashMap<PathBuf, Measurement>>>,
     /// Held while large volumes are measured, which happens one at a time.
     large: Arc<Mutex<()>>,
 }
@@ -53,42 +56,64 @@ struct Measurement {
 
 impl Sizes {
     pub(super) fn latest(&self, data: &Path) -> Option<Size> {
-        self.known().get(data)?.size
+        self.measurements().get(data)?.size
     }
 
-    /// `is_complete` is true if there are no other volumes.
-    pub(super) async fn refresh(&self, mut paths: Vec<PathBuf>, is_complete: bool) {
-        let now = Instant::now();
-        {
-            let mut known = self.known();
-            if is_complete {
-                let all: HashSet<&PathBuf> = paths.iter().collect();
-                known.retain(|path, _| all.contains(path));
-            }
-            paths.retain(|path| {
-                let last = known.entry(path.clone()).or_default();
-                last.not_before.is_none_or(|at| at <= now)
-                    && !std::mem::replace(&mut last.is_running, true)
-            });
-        }
+    /// Starts the measurements that are due for these paths, and waits a short time for them. If `is_complete`, the
+    /// results for all other paths are forgotten.
+    pub(super) async fn refresh(&self, paths: Vec<PathBuf>, is_complete: bool) {
+        let due_paths = self.begin_due(paths, is_complete);
         let sizes = self.clone();
         let (done, finished) = oneshot::channel::<()>();
         std::thread::spawn(move || {
+            // Dropping the sender ends the wait below.
             let _done = done;
-            paths.retain(|path| !sizes.measure(path, SMALL_ENTRIES_MAX));
-            if !paths.is_empty() {
-                // On Linux, this changes the calling thread only.
-                let _ = rustix::process::setpriority_process(None, NICENESS);
-                let _turn = sizes.large.locked();
-                paths
-                    .iter()
-                    .for_each(|path| _ = sizes.measure(path, usize::MAX));
-            }
+            sizes.measure_all(due_paths);
         });
         let _ = timeout(WAIT_MAX, finished).await;
     }
 
-    /// Returns false if the volume has more entries.
+    /// Returns the paths whose measurement is due and not yet running, and marks them as running.
+    fn begin_due(&self, paths: Vec<PathBuf>, is_complete: bool) -> Vec<PathBuf> {
+        let now = Instant::now();
+        let mut measurements = self.measurements();
+        if is_complete {
+            let existing: HashSet<&PathBuf> = paths.iter().collect();
+            measurements.retain(|path, _| existing.contains(path));
+        }
+        let mut due_paths = Vec::new();
+        for path in paths {
+            let measurement = measurements.entry(path.clone()).or_default();
+            let is_due = measurement.not_before.is_none_or(|time| time <= now);
+            if is_due && !measurement.is_running {
+                measurement.is_running = true;
+                due_paths.push(path);
+            }
+        }
+        due_paths
+    }
+
+    /// Measures the small volumes first, and then the large ones at a low priority. Blocks.
+    fn measure_all(&self, paths: Vec<PathBuf>) {
+        let mut large_paths = Vec::new();
+        for path in paths {
+            if !self.measure(&path, SMALL_ENTRIES_MAX) {
+                large_paths.push(path);
+            }
+        }
+        if large_paths.is_empty() {
+            return;
+        }
+        // On Linux, this changes the calling thread only.
+        let _ = rustix::process::setpriority_process(None, NICENESS);
+        let _measuring_large = self.large.locked();
+        for path in large_paths {
+            self.measure(&path, usize::MAX);
+        }
+    }
+
+    /// Measures a volume and stores the result. With a limit on the entries, it stores nothing and returns false if the
+    /// volume exceeds the limit or cannot be read.
     fn measure(&self, path: &Path, entries_max: usize) -> bool {
         let began = Instant::now();
         let size = measure(path, entries_max);
@@ -96,7 +121,7 @@ impl Sizes {
             return false;
         }
         let not_before = Some(Instant::now() + began.elapsed() * REST_FACTOR);
-        self.known().insert(
+        self.measurements().insert(
             path.to_owned(),
             Measurement {
                 size,
@@ -107,8 +132,8 @@ impl Sizes {
         true
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<PathBuf, Measurement>> {
-        self.known.locked()
+    fn measurements(&self) -> MutexGuard<'_, HashMap<PathBuf, Measurement>> {
+        self.measurements.locked()
     }
 }
 
@@ -122,7 +147,7 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
     let mut bytes = if stat.is_file() { stat.len() } else { 0 };
     let mut modified = stat.mtime();
     let mut directories = vec![root.to_owned()];
-    let mut linked = HashSet::new();
+    let mut counted_inodes = HashSet::new();
     let mut entries = 0;
     let mut allocated_bytes = stat.blocks() * 512;
     let mut changed = changed_ms(&stat);
@@ -132,16 +157,16 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
             if entries > entries_max {
                 return None;
             }
-            let Ok(found) = entry.metadata() else {
+            let Ok(entry_stat) = entry.metadata() else {
                 continue;
             };
-            modified = modified.max(found.mtime());
-            changed = changed.max(changed_ms(&found));
-            if found.is_dir() {
+            modified = modified.max(entry_stat.mtime());
+            changed = changed.max(changed_ms(&entry_stat));
+            if entry_stat.is_dir() {
                 directories.push(entry.path());
-            } else if found.nlink() == 1 || linked.insert(found.ino()) {
-                bytes = found.len().saturating_add(bytes);
-                allocated_bytes += found.blocks() * 512;
+            } else if entry_stat.nlink() == 1 || counted_inodes.insert(entry_stat.ino()) {
+                bytes = entry_stat.len().saturating_add(bytes);
+                allocated_bytes += entry_stat.blocks() * 512;
             }
         }
     }
@@ -155,6 +180,7 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
     })
 }
 
+/// Returns the `ctime` in milliseconds since the Unix epoch.
 pub(super) fn changed_ms(stat: &fs::Metadata) -> u64 {
     let millis = stat.ctime().saturating_mul(1_000);
     u64::try_from(millis.saturating_add(stat.ctime_nsec() / 1_000_000)).unwrap_or_default()

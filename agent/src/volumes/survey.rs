@@ -1,4 +1,8 @@
-//! Reports the volumes of this node, after it has written the markers that are due.
+//! Responds to a survey, in which the managers request which volumes this node has and in which generation.
+//!
+//! A survey also carries claims and supersessions. They are applied first, so the response shows the markers that they
+//! have written. The failure of one of them does not fail the survey. A survey waits only briefly for sizes and for the
+//! scan for other writers, and otherwise reports the results of earlier ones.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -15,8 +19,10 @@ use muster_types::{
 use super::{
     Volumes, blocking,
     directory::VolumeDirectory,
+    disk_error,
     host_volumes::{self, HostVolumes},
-    of_disk, open_files,
+    open_files,
+    sizes::Sizes,
     writers::{Place, Purpose, Writer, Writers},
 };
 use crate::executor::{
@@ -24,8 +30,16 @@ use crate::executor::{
     volumes::{NamedVolume, VolumeStore},
 };
 
-/// A volume, and its files if they can be measured.
-type Found = (v1::NodeVolume, Option<VolumeDirectory>);
+/// The report about a volume, and its directory if its files can be measured.
+type SurveyedVolume = (v1::NodeVolume, Option<VolumeDirectory>);
+
+/// A volume on a path or a device of the host that the survey names.
+struct RequestedStorage {
+    name: String,
+    storage: HostStorage,
+    /// Files without a marker are reported too.
+    is_searched: bool,
+}
 
 impl Volumes {
     pub(super) async fn survey(&self, survey: Survey) -> Result<Vec<v1::NodeVolume>> {
@@ -43,18 +57,18 @@ impl Volumes {
         let mut on_host = Vec::new();
         for (name, volume) in host_volumes {
             claims.extend(volume.claim);
-            on_host.extend(
-                volume
-                    .storage
-                    .map(|storage| (name, HostStorage::from(storage), volume.is_searched)),
-            );
+            if let Some(storage) = volume.storage {
+                on_host.push(RequestedStorage {
+                    name,
+                    storage: storage.into(),
+                    is_searched: volume.is_searched,
+                });
+            }
         }
-        self.on_host.note(
-            &names,
-            on_host
-                .iter()
-                .map(|(name, storage, _)| (name.clone(), storage.clone())),
-        );
+        let storages = on_host
+            .iter()
+            .map(|requested| (requested.name.clone(), requested.storage.clone()));
+        self.on_host.update_storages(&names, storages);
         for claim in claims
             .into_iter()
             .filter_map(|claim| Claim::try_from(claim).ok())
@@ -71,59 +85,58 @@ impl Volumes {
             }
         }
         let is_complete = names.is_empty();
-        let mut of_engine = if is_complete {
+        let mut engine_volumes = if is_complete {
             self.list(store).await?
         } else {
             Vec::new()
         };
         for name in names.iter().filter(|name| !is_path(name)) {
-            of_engine.extend(store.find(name).await?);
+            engine_volumes.extend(store.find(name).await?);
         }
         let host = self.on_host.clone();
-        let writers = if of_engine.is_empty() && on_host.is_empty() {
+        let writers = if engine_volumes.is_empty() && on_host.is_empty() {
             None
         } else {
             self.recent_writers().await
         };
-        let found = blocking(move || {
-            let mut found = find_all(&host, of_engine, on_host);
-            add_foreign_writers(&host, writers.as_deref(), &mut found);
-            found
+        let surveyed = blocking(move || {
+            let mut surveyed = find_all(&host, engine_volumes, on_host);
+            add_foreign_writers(&host, writers.as_deref(), &mut surveyed);
+            surveyed
         });
-        let found = found.await?;
+        let surveyed = surveyed.await?;
         if !with_sizes {
-            return Ok(found.into_iter().map(|(volume, _)| volume).collect());
+            return Ok(surveyed.into_iter().map(|(volume, _)| volume).collect());
         }
-        let directories = found.iter().filter_map(|(_, directory)| directory.as_ref());
+        let directories = surveyed
+            .iter()
+            .filter_map(|(_, directory)| directory.as_ref());
         let paths = directories
             .map(|directory| directory.data().to_owned())
             .collect();
         self.sizes.refresh(paths, is_complete).await;
         let sizes = self.sizes.clone();
-        let add_details = move |(mut volume, directory): Found| {
-            if let Some(directory) = directory {
-                let text = |path: PathBuf| path.to_string_lossy().into_owned();
-                let size = sizes.latest(directory.data());
-                volume.size_bytes = size.map(|size| size.bytes);
-                volume.modified_at = size.map(|size| size.modified_ms);
-                volume.former_paths = directory.former().into_iter().map(text).collect();
-                volume.path = text(directory.data().to_owned());
-            }
-            volume
-        };
-        blocking(move || found.into_iter().map(add_details).collect()).await
+        blocking(move || {
+            surveyed
+                .into_iter()
+                .map(|volume| with_details(volume, &sizes))
+                .collect()
+        })
+        .await
     }
 
-    /// Returns the ids of the tasks whose containers run. An engine that fails fails the survey too.
+    /// Returns the ids of the tasks whose containers run. An error of the engine is ignored here, because the survey
+    /// itself then fails too.
     pub(super) async fn running_tasks(&self) -> Vec<String> {
         let containers = self.executor.list().await.unwrap_or_default();
         containers
             .into_iter()
-            .filter(|found| matches!(found.state, ContainerState::Running { .. }))
-            .map(|found| found.task_id.to_string())
+            .filter(|container| matches!(container.state, ContainerState::Running { .. }))
+            .map(|container| container.task_id.to_string())
             .collect()
     }
 
+    /// Records in a volume's marker that a later generation exists. Does nothing if this node lacks the volume.
     async fn supersede(
         &self,
         store: &dyn VolumeStore,
@@ -135,107 +148,149 @@ impl Volumes {
         }: Supersession,
     ) -> Result<()> {
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
-        let directory = self.find(store, &name).await?;
-        let (Some(directory), Some(Ok(marker))) = (directory, marker.map(Marker::try_from)) else {
+        let Some(directory) = self.find(store, &name).await? else {
+            return Ok(());
+        };
+        let Some(Ok(marker)) = marker.map(Marker::try_from) else {
             return Ok(());
         };
         let written = blocking(move || {
             let _claiming = claiming;
             directory.supersede(marker, successor, was_away)
         });
-        written.await?.map_err(|error| of_disk(&error))
+        written.await?.map_err(|error| disk_error(&error))
     }
 }
 
-/// `writers` is `None` if the latest scan has failed, or none has finished.
-fn add_foreign_writers(host: &HostVolumes, writers: Option<&Writers>, found: &mut [Found]) {
-    let is_partial = writers.is_none() || !open_files::sees_all_processes();
-    let unknown = || is_partial.then(|| (&ForeignWriter::Unknown).into());
-    for (volume, directory) in found {
-        let of_engine = || Some(Place::OfEngine(directory.as_ref()?.data().to_owned()));
-        let place = host
-            .storage(&volume.name)
-            .map(Place::OnHost)
-            .or_else(of_engine);
-        let find = |purpose| match writers?.find(&volume.name, place.as_ref(), purpose)? {
+/// Adds the latest size, the path, and the paths of former data to the report about a volume. Blocks.
+fn with_details((mut volume, directory): SurveyedVolume, sizes: &Sizes) -> v1::NodeVolume {
+    if let Some(directory) = directory {
+        let to_string = |path: PathBuf| path.to_string_lossy().into_owned();
+        let size = sizes.latest(directory.data());
+        volume.size_bytes = size.map(|size| size.bytes);
+        volume.modified_at = size.map(|size| size.modified_ms);
+        volume.former_paths = directory.former().into_iter().map(to_string).collect();
+        volume.path = to_string(directory.data().to_owned());
+    }
+    volume
+}
+
+/// Adds to each report which container or process outside of the cluster writes to the volume. `writers` is `None` if
+/// the latest scan has failed, or if none has finished. Blocks.
+fn add_foreign_writers(
+    host: &HostVolumes,
+    writers: Option<&Writers>,
+    surveyed: &mut [SurveyedVolume],
+) {
+    let may_miss_writers = writers.is_none() || !open_files::sees_all_processes();
+    for (volume, directory) in surveyed {
+        let place = match host.storage(&volume.name) {
+            Some(storage) => Some(Place::OnHost(storage)),
+            None => directory
+                .as_ref()
+                .map(|directory| Place::OfEngine(directory.data().to_owned())),
+        };
+        let find_writer = |purpose| match writers?.find(&volume.name, place.as_ref(), purpose)? {
             Writer::Foreign(writer) => Some(writer.into()),
             Writer::Task(_) => None,
         };
-        let any = find(Purpose::Replacement);
-        let for_task = any.as_ref().and_then(|_| find(Purpose::Task));
-        volume.foreign_writer = for_task.or_else(unknown);
-        volume.any_foreign_writer = any;
+        // Each writer that delays a task also prevents a replacement, so the second search is rarely needed.
+        let prevents_replacement = find_writer(Purpose::Replacement);
+        let mut delays_task = None;
+        if prevents_replacement.is_some() {
+            delays_task = find_writer(Purpose::Task);
+        }
+        if delays_task.is_none() && may_miss_writers {
+            delays_task = Some((&ForeignWriter::Unknown).into());
+        }
+        volume.foreign_writer = delays_task;
+        volume.any_foreign_writer = prevents_replacement;
     }
 }
 
-/// The flag of `on_host` is true if files without a marker count, too.
+/// Describes the engine's volumes and the requested storage of the host, ordered by name. Blocks.
 fn find_all(
     host: &HostVolumes,
-    of_engine: Vec<NamedVolume>,
-    on_host: Vec<(String, HostStorage, bool)>,
-) -> Vec<Found> {
-    let mut found: BTreeMap<String, Found> = BTreeMap::new();
+    engine_volumes: Vec<NamedVolume>,
+    on_host: Vec<RequestedStorage>,
+) -> Vec<SurveyedVolume> {
+    let mut surveyed: BTreeMap<String, SurveyedVolume> = BTreeMap::new();
     for NamedVolume {
         name,
         data,
         storage,
         ..
-    } in of_engine
+    } in engine_volumes
     {
         let volume = match data {
             Some(data) => describe(name.clone(), VolumeDirectory::new(data)),
             None => {
+                let is_requested = on_host.iter().any(|requested| requested.name == name);
                 let remote = v1::NodeVolume {
                     name: name.clone(),
                     is_remote: true,
-                    is_on_device: on_host.iter().all(|(other, ..)| *other != name)
+                    is_on_device: !is_requested
                         && storage.as_ref().is_some_and(host_volumes::is_on_own_disk),
                     ..v1::NodeVolume::default()
                 };
                 Some((remote, None))
             }
         };
-        found.extend(volume.map(|volume| (name, volume)));
-    }
-    for (name, storage, is_searched) in on_host {
-        // The options of a mount do not change a plain volume that exists.
-        if found
-            .get(&name)
-            .is_some_and(|(volume, _)| !volume.is_remote)
-        {
-            continue;
+        if let Some(volume) = volume {
+            surveyed.insert(name, volume);
         }
-        let volume = match host.find(&name, &storage) {
-            Err(unusable) => Some((unusable.describe(name.clone()), None)),
-            Ok(directory) => describe(name.clone(), directory.clone()).or_else(|| {
-                if is_searched && let Some(volume) = of_former_name(&name, &directory) {
-                    return Some((volume, Some(directory)));
-                }
-                let finding = Some(is_searched.then(|| HostVolumes::search(&storage))??);
-                let volume = v1::NodeVolume {
-                    name: name.clone(),
-                    finding,
-                    ..v1::NodeVolume::default()
-                };
-                Some((volume, Some(directory)))
-            }),
-        };
-        found.extend(volume.map(|volume| (name, volume)));
     }
-    found.into_values().collect()
+    for requested in on_host {
+        // An existing plain volume wins, because the options of a mount do not change it.
+        let is_plain_volume = surveyed
+            .get(&requested.name)
+            .is_some_and(|(volume, _)| !volume.is_remote);
+        if !is_plain_volume && let Some(volume) = describe_on_host(host, &requested) {
+            surveyed.insert(requested.name, volume);
+        }
+    }
+    surveyed.into_values().collect()
 }
 
-/// Describes files that have been superseded under another name, or have superseded others. A renamed volume follows
-/// that record.
-fn of_former_name(name: &str, directory: &VolumeDirectory) -> Option<v1::NodeVolume> {
-    let last = directory
-        .as_last_claimed()
-        .filter(|last| last.successor().is_some() || last.has_predecessor())?;
-    describe(name.to_owned(), last).map(|(volume, _)| volume)
+/// Describes a volume on storage of the host. Returns `None` if there is nothing to report. Blocks.
+fn describe_on_host(host: &HostVolumes, requested: &RequestedStorage) -> Option<SurveyedVolume> {
+    let RequestedStorage {
+        name,
+        storage,
+        is_searched,
+    } = requested;
+    let directory = match host.find(name, storage) {
+        Ok(directory) => directory,
+        Err(unusable) => return Some((unusable.describe(name.clone()), None)),
+    };
+    if let Some(volume) = describe(name.clone(), directory.clone()) {
+        return Some(volume);
+    }
+    if !is_searched {
+        return None;
+    }
+    if let Some(volume) = describe_last_claimed(name, &directory) {
+        return Some((volume, Some(directory)));
+    }
+    let volume = v1::NodeVolume {
+        name: name.clone(),
+        finding: Some(HostVolumes::search(storage)?),
+        ..v1::NodeVolume::default()
+    };
+    Some((volume, Some(directory)))
+}
+
+/// Describes the files with the marker of the volume that has claimed their path last, but only if that copy has been
+/// superseded or has superseded another. A volume that was renamed then still finds out which copy is current.
+fn describe_last_claimed(name: &str, directory: &VolumeDirectory) -> Option<v1::NodeVolume> {
+    let last_claimed = directory.as_last_claimed().filter(|last_claimed| {
+        last_claimed.successor().is_some() || last_claimed.has_predecessor()
+    })?;
+    describe(name.to_owned(), last_claimed).map(|(volume, _)| volume)
 }
 
 /// Returns `None` for a volume without data.
-fn describe(name: String, directory: VolumeDirectory) -> Option<Found> {
+fn describe(name: String, directory: VolumeDirectory) -> Option<SurveyedVolume> {
     let mut volume = v1::NodeVolume {
         name,
         has_missed_writes: directory.has_any_missed_writes(),

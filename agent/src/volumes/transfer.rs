@@ -1,4 +1,8 @@
-//! The data of this node's volumes as tar archives, for managers. The daemon serves the calls at its port.
+//! Exports and imports the data of this node's volumes as tar archives.
+//!
+//! The daemon serves these calls at its port, and accepts them only from managers. An export does not change the data.
+//! An upload is unpacked beside the volume's data, which stays as it is until a claim names the upload. An upload that
+//! fails is removed.
 
 use std::{
     fs,
@@ -22,21 +26,23 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Volumes, blocking, directory::VolumeDirectory, former::FormerPlace, of_disk, writers::Purpose,
+    Volumes, blocking, directory::VolumeDirectory, disk_error, former::FormerPlace,
+    writers::Purpose,
 };
 use crate::{
     containers::{Containers, rejected},
     executor::volumes::VolumeStore,
 };
 
-/// Size of one message, and number of messages that wait for the connection or for the disk.
+/// Maximum size of one message.
 const CHUNK_BYTES: usize = 256 << 10;
+/// Maximum number of messages that wait for the connection or for the disk.
 const CHUNKS_MAX: usize = 4;
 
 #[derive(Clone, Debug)]
 pub struct VolumeData {
     pub(crate) volumes: Volumes,
-    /// Knows the managers.
+    /// Used to check that a caller is a manager.
     pub(crate) containers: Containers,
 }
 
@@ -66,7 +72,7 @@ impl NodeVolumeData for VolumeData {
                 "the request names no volume; to export former data, upgrade the manager that you are connected to",
             ));
         }
-        let (path, found) = self.find_exported(&name, &former_id).await?;
+        let (path, volume_directory) = self.find_exported(&name, &former_id).await?;
         if path.is_file() {
             return Err(Status::failed_precondition(format!(
                 "{name} is a single file; copy it from its host"
@@ -74,12 +80,13 @@ impl NodeVolumeData for VolumeData {
         }
         let (chunks, stream) = mpsc::channel(CHUNKS_MAX);
         std::thread::spawn(move || {
-            let output = BufWriter::with_capacity(CHUNK_BYTES, Sender(chunks.clone()));
+            let output = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks.clone()));
             if let Err(error) = directory::export(&path, &SET_ASIDE, output) {
-                let text = format!("volume {name} cannot be read: {}", of_disk(&error));
+                let text = format!("volume {name} cannot be read: {}", disk_error(&error));
                 let _ = chunks.blocking_send(Err(Status::failed_precondition(text)));
-            } else if let Some(found) = found {
-                found.dismiss_missed_writes(&path);
+            } else if let Some(volume_directory) = volume_directory {
+                // The user now has a copy of any writes that the current data lacks.
+                volume_directory.dismiss_missed_writes(&path);
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -90,7 +97,7 @@ impl NodeVolumeData for VolumeData {
         request: Request<Streaming<v1::UploadVolumeRequest>>,
     ) -> Result<Response<Self::UploadStream>, Status> {
         self.containers.manager(&request)?;
-        // A task of its own cleans up also when the caller leaves.
+        // The upload runs in its own task, so it cleans up even if the caller disconnects.
         let upload = tokio::spawn(self.clone().receive(request.into_inner()));
         let response = async {
             upload
@@ -125,14 +132,14 @@ impl VolumeData {
     ) -> Result<(PathBuf, Option<VolumeDirectory>), Status> {
         let store = self.store(name)?;
         if former_id.is_empty() {
-            let found = self.volumes.open(store, name).await;
-            let found = found.map_err(|error| rejected(&error))?.ok_or_else(|| {
+            let opened = self.volumes.open(store, name).await;
+            let directory = opened.map_err(|error| rejected(&error))?.ok_or_else(|| {
                 Status::not_found(format!(
                     "the node has no volume {name}, or one with a driver or options; \
                      `muster volume inspect --pretty {name}` shows where it is"
                 ))
             })?;
-            return Ok((found.data().to_owned(), Some(found)));
+            return Ok((directory.data().to_owned(), Some(directory)));
         }
         let missing = || {
             Status::not_found(format!(
@@ -140,16 +147,15 @@ impl VolumeData {
             ))
         };
         let id = former_id.parse().map_err(|_invalid| missing())?;
-        let found = self.volumes.find_former(store, name, id).await;
-        match found
-            .map_err(|error| rejected(&error))?
-            .ok_or_else(missing)?
-        {
+        let former = self.volumes.find_former(store, name, id).await;
+        let former = former.map_err(|error| rejected(&error))?;
+        match former.ok_or_else(missing)? {
             FormerPlace::Beside(directory, path) => Ok((path, Some(directory))),
             FormerPlace::Removed(item) => Ok((item.data(), None)),
         }
     }
 
+    /// Unpacks an archive beside the data of the volume that its first message names, and returns the id of the upload.
     async fn receive(
         self,
         mut messages: Streaming<v1::UploadVolumeRequest>,
@@ -174,11 +180,11 @@ impl VolumeData {
             .await;
         let directory = directory
             .map_err(|error| rejected(&error))?
-            .ok_or_else(|| is_remote(&name))?;
+            .ok_or_else(|| remote_volume_error(&name))?;
         let id = UploadId::from_bits(rand::random());
 
         let (chunks, waiting) = mpsc::channel(CHUNKS_MAX);
-        let input = Receiver {
+        let input = ChunkReader {
             chunk: bytes.into(),
             waiting,
         };
@@ -194,46 +200,50 @@ impl VolumeData {
             unpacked = &mut unpacked => unpacked,
             () = forwarded => unpacked.await,
         };
-        let Err(error) = unpacked.map_err(|error| rejected(&error))? else {
-            let checks = async {
-                self.volumes
-                    .check_writers(&written, Purpose::Replacement)
-                    .await?;
-                let copy = Some(directory.upload(id));
-                self.volumes.check_swap(&name, &directory, copy).await
-            };
-            if let Err(error) = checks.await {
-                let _ = blocking(move || fs::remove_dir_all(directory.upload(id))).await;
-                return Err(rejected(&error));
+        if let Err(error) = unpacked.map_err(|error| rejected(&error))? {
+            if !existed
+                && blocking(move || directory.is_unused())
+                    .await
+                    .unwrap_or(false)
+            {
+                let _ = store.remove(&name).await;
             }
-            return Ok(v1::UploadVolumeResponse {
-                upload_id: id.to_string(),
-            });
-        };
-        if !existed
-            && blocking(move || directory.is_unused())
-                .await
-                .unwrap_or_default()
-        {
-            let _ = store.remove(&name).await;
+            return Err(unpack_error(&name, &error));
         }
-        let text = match error.kind() {
-            ErrorKind::UnexpectedEof => {
-                "the archive ends early; check the file, or export it again".to_owned()
-            }
-            ErrorKind::InvalidData => format!(
-                "the archive is not usable: {error}; make one with `muster volume export`, or \
-                 with `tar -c -C DIRECTORY .`"
-            ),
-            _ => format!("the archive cannot be unpacked: {}", of_disk(&error)),
+        // A writer may have started during the upload.
+        let checks = async {
+            self.volumes
+                .check_writers(&written, Purpose::Replacement)
+                .await?;
+            let copy = Some(directory.upload(id));
+            self.volumes.check_swap(&name, &directory, copy).await
         };
-        Err(Status::failed_precondition(format!(
-            "volume {name} is unchanged, because {text}"
-        )))
+        if let Err(error) = checks.await {
+            let _ = blocking(move || fs::remove_dir_all(directory.upload(id))).await;
+            return Err(rejected(&error));
+        }
+        Ok(v1::UploadVolumeResponse {
+            upload_id: id.to_string(),
+        })
     }
 }
 
-fn unpack(input: Receiver, target: &Path) -> io::Result<()> {
+fn unpack_error(name: &str, error: &io::Error) -> Status {
+    let reason = match error.kind() {
+        ErrorKind::UnexpectedEof => {
+            "the archive ends early; check the file, or export it again".to_owned()
+        }
+        ErrorKind::InvalidData => format!(
+            "the archive is not usable: {error}; make one with `muster volume export`, or \
+             with `tar -c -C DIRECTORY .`"
+        ),
+        _ => format!("the archive cannot be unpacked: {}", disk_error(error)),
+    };
+    Status::failed_precondition(format!("volume {name} is unchanged, because {reason}"))
+}
+
+/// Unpacks the archive to `target`, and removes that again after a failure. Blocks.
+fn unpack(input: ChunkReader, target: &Path) -> io::Result<()> {
     let unpacked = directory::import(BufReader::new(input), target);
     if unpacked.is_err() {
         let _ = fs::remove_dir_all(target);
@@ -241,15 +251,16 @@ fn unpack(input: Receiver, target: &Path) -> io::Result<()> {
     unpacked
 }
 
-fn is_remote(name: &str) -> Status {
+fn remote_volume_error(name: &str) -> Status {
     Status::failed_precondition(format!(
         "volume {name} has a driver or options; use the tools of its storage instead"
     ))
 }
 
-struct Sender(mpsc::Sender<Result<v1::VolumeChunk, Status>>);
+/// Sends what a blocking thread writes as the messages of an export.
+struct ChunkWriter(mpsc::Sender<Result<v1::VolumeChunk, Status>>);
 
-impl Write for Sender {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(CHUNK_BYTES)];
         self.0
@@ -265,12 +276,13 @@ impl Write for Sender {
     }
 }
 
-struct Receiver {
+/// Lets a blocking thread read the messages of an upload.
+struct ChunkReader {
     chunk: Bytes,
     waiting: mpsc::Receiver<Vec<u8>>,
 }
 
-impl Read for Receiver {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
             match self.waiting.blocking_recv() {

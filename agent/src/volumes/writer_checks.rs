@@ -1,4 +1,8 @@
 //! Keeps tasks and commands away from a volume that [something else writes to](super::writers).
+//!
+//! The start of a task, a job, a claim that replaces data, and a removal all call one of these checks. Each check uses
+//! a scan that began after it was called, and fails if no scan finishes. Only surveys accept an older result. A check
+//! shows the writers of one moment, and does not prevent a new one from starting afterwards.
 
 use std::{
     path::{Path, PathBuf},
@@ -19,24 +23,27 @@ use super::{
 };
 use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
 
-/// A scan can hang at a process, and the next one gets past that. It can also be slow, so it goes on meanwhile.
+/// Time to wait after the start of each scan. A scan can hang at a process, which the next scan then skips. It may also
+/// just be slow, so it keeps running beside the next one.
 const SCAN_TIMEOUTS_SECONDS: [u64; 3] = [5, 5, 50];
-/// The managers wait only 10 s for some surveys.
+/// Maximum time for which a survey waits for a scan. The managers wait only 10 s for some surveys.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 
+/// A finished scan, which callers that have waited for it can share.
 #[derive(Debug)]
 pub(super) struct Scan {
     began: Instant,
-    own: OwnTasks,
+    local_tasks: LocalTasks,
     writers: Arc<Writers>,
 }
 
 /// Whether the tasks of this node are among the writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OwnTasks {
-    /// The managers stop or freeze them.
+enum LocalTasks {
+    /// Tasks are not writers, because the managers stop or freeze them where that is needed.
     Ignored,
-    /// The managers know only the tasks that mount a volume by its name.
+    /// Tasks are writers too. The managers know only of the tasks that mount a volume by its name, and not of those
+    /// that reach its files through a path.
     Counted,
 }
 
@@ -49,7 +56,7 @@ impl Volumes {
         self.check_writers(volumes, Purpose::Task).await
     }
 
-    /// Fails while something that is no task writes to one of the volumes.
+    /// Fails if something other than a task of this node writes to one of the volumes.
     pub(super) async fn check_writers(
         &self,
         volumes: &[(String, Option<HostStorage>)],
@@ -60,61 +67,72 @@ impl Volumes {
             let place = self.place(name, storage.clone()).await?;
             places.push((name.clone(), place, purpose));
         }
-        self.check(places, OwnTasks::Ignored).await
+        self.check(places, LocalTasks::Ignored).await
     }
 
-    /// The same before a plain volume is deleted with all that is beside its `data`. The engine only knows of
-    /// containers that mount it by its name.
+    /// Fails if a task or anything else writes to a plain volume that is about to be removed, or to the files beside
+    /// its `data`. The engine itself only knows of the containers that mount the volume by its name.
     pub(super) async fn check_removal(&self, name: &str, data: &Path) -> Result<()> {
-        let whole: Vec<_> = data.parent().map(Path::to_owned).collect();
-        self.check_deletion(name, whole).await
+        let volume_directory: Vec<_> = data.parent().map(Path::to_owned).into_iter().collect();
+        self.check_deletion(name, volume_directory).await
     }
 
-    /// The same before these directories of a volume are deleted.
+    /// Fails if a task or anything else writes to these directories of a volume, which are about to be deleted. It also
+    /// fails if a foreign container mounts the current data. See [`Purpose::Pruning`].
     pub(super) async fn check_deletion(&self, name: &str, deleted: Vec<PathBuf>) -> Result<()> {
         if deleted.is_empty() {
             return Ok(());
         }
         let current = self.place(name, self.on_host.storage(name)).await?;
-        let deleted = deleted
-            .into_iter()
-            .map(|path| (Some(Place::OfEngine(path)), Purpose::Replacement));
-        let all = deleted.chain([(current, Purpose::Pruning)]);
-        let places = all.map(|(place, purpose)| (name.to_owned(), place, purpose));
-        self.check(places.collect(), OwnTasks::Counted).await
+        let mut places = Vec::new();
+        for path in deleted {
+            places.push((
+                name.to_owned(),
+                Some(Place::OfEngine(path)),
+                Purpose::Replacement,
+            ));
+        }
+        places.push((name.to_owned(), current, Purpose::Pruning));
+        self.check(places, LocalTasks::Counted).await
     }
 
+    /// Returns where the files of a volume are, or `None` if this node has no files of it that it can access.
     async fn place(&self, name: &str, storage: Option<HostStorage>) -> Result<Option<Place>> {
-        Ok(match (storage, self.executor.volumes()) {
-            (Some(storage), _) => Some(Place::OnHost(storage)),
-            (None, Some(store)) => {
-                let found = store.find(name).await?;
-                found.and_then(|volume| volume.data).map(Place::OfEngine)
-            }
-            (None, None) => None,
-        })
+        if let Some(storage) = storage {
+            return Ok(Some(Place::OnHost(storage)));
+        }
+        let Some(store) = self.executor.volumes() else {
+            return Ok(None);
+        };
+        let volume = store.find(name).await?;
+        Ok(volume.and_then(|volume| volume.data).map(Place::OfEngine))
     }
 
-    /// Returns the writers for a survey. The result of a slow scan goes to a later one.
+    /// Returns the writers for a survey. If the scan is slow, this survey gets the previous result, and a later survey
+    /// gets the new one.
     pub(super) async fn recent_writers(&self) -> Option<Arc<Writers>> {
-        let this = self.clone();
+        let volumes = self.clone();
         let scan = tokio::spawn(async move {
-            if let Some(store) = this.executor.volumes() {
-                let writers = this.writers(store, OwnTasks::Ignored).await;
-                *this.surveyed_writers.locked() = writers.ok();
+            if let Some(store) = volumes.executor.volumes() {
+                let writers = volumes.writers(store, LocalTasks::Ignored).await;
+                *volumes.surveyed_writers.locked() = writers.ok();
             }
         });
-        let _late = timeout(SURVEY_WAIT_MAX, scan).await;
+        let _ = timeout(SURVEY_WAIT_MAX, scan).await;
         self.surveyed_writers.locked().clone()
     }
 
-    /// Callers that arrive during a scan share the next one.
-    async fn writers(&self, store: &dyn VolumeStore, own: OwnTasks) -> Result<Arc<Writers>> {
+    /// Returns the result of a scan that began after this call. Callers that arrive during a scan share the next one.
+    async fn writers(
+        &self,
+        store: &dyn VolumeStore,
+        local_tasks: LocalTasks,
+    ) -> Result<Arc<Writers>> {
         let called = Instant::now();
         let mut latest = self.latest_scan.lock().await;
-        if let Some(scan) = latest
-            .as_ref()
-            .filter(|scan| scan.own == own && scan.began > called)
+        if let Some(scan) = latest.as_ref()
+            && scan.local_tasks == local_tasks
+            && scan.began > called
         {
             return Ok(scan.writers.clone());
         }
@@ -129,51 +147,52 @@ impl Volumes {
                 mount.source = storage.path().into();
             }
         }
-        let tasks = match own {
-            OwnTasks::Ignored => Vec::new(),
-            OwnTasks::Counted => self.containers.all(),
+        let tasks = match local_tasks {
+            LocalTasks::Ignored => Vec::new(),
+            LocalTasks::Counted => self.containers.all(),
         };
-        let named = tasks
+        let tasks: Vec<_> = tasks
             .into_iter()
-            .map(|(task, id)| (id, task.service_name.clone()));
-        let tasks: Vec<_> = named.into_iter().collect();
-        let processes = self.processes(own).await?;
+            .map(|(task, container)| (container, task.service_name.clone()))
+            .collect();
+        let processes = self.processes(local_tasks).await?;
         let writers = Arc::new(blocking(move || Writers::new(&foreign, &tasks, processes)).await?);
         *latest = Some(Scan {
             began,
-            own,
+            local_tasks,
             writers: writers.clone(),
         });
         Ok(writers)
     }
 
-    async fn processes(&self, own: OwnTasks) -> Result<Vec<Process>> {
+    async fn processes(&self, local_tasks: LocalTasks) -> Result<Vec<Process>> {
         first_result(|| {
             let containers = self.containers.clone();
             let is_ignored = move |cgroups: &str| {
-                own == OwnTasks::Ignored && containers.any(|id| cgroups.contains(&id.0))
+                local_tasks == LocalTasks::Ignored && containers.any(|id| cgroups.contains(&id.0))
             };
             blocking(move || open_files::scan(is_ignored))
         })
         .await
     }
 
+    /// Fails with a message about the first of these places that has a writer.
     async fn check(
         &self,
         places: Vec<(String, Option<Place>, Purpose)>,
-        own: OwnTasks,
+        local_tasks: LocalTasks,
     ) -> Result<()> {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        let writers = self.writers(store, own).await?;
-        let found = blocking(move || {
+        let writers = self.writers(store, local_tasks).await?;
+        let first_writer = blocking(move || {
             places.into_iter().find_map(|(name, place, purpose)| {
                 let writer = writers.find(&name, place.as_ref(), purpose)?.clone();
                 Some((writer, name, purpose))
             })
         });
-        let Some((writer, name, purpose)) = found.await? else {
+        let Some((writer, name, purpose)) = first_writer.await? else {
             return Ok(());
         };
         let writer = match writer {
@@ -185,7 +204,7 @@ impl Volumes {
                 )));
             }
         };
-        let next = match (&writer, store.docker_socket()) {
+        let next_step = match (&writer, store.docker_socket()) {
             (ForeignWriter::Container(name), Some(_)) => {
                 format!("stop it on this node with `docker stop {name}`")
             }
@@ -196,12 +215,13 @@ impl Volumes {
             (ForeignWriter::Unknown, _) => writer.how_to_stop(),
         };
         Err(ExecutorError::Rejected(format!(
-            "{writer}, which this node does not manage, writes to volume {name}; {next}{}",
+            "{writer}, which this node does not manage, writes to volume {name}; {next_step}{}",
             alternative(purpose)
         )))
     }
 }
 
+/// Starts a scan, and another one after each timeout. Returns the result of the first scan that finishes.
 async fn first_result<T, F: Future<Output = Result<T>>>(mut scan: impl FnMut() -> F) -> Result<T> {
     let mut running = FuturesUnordered::new();
     for limit in SCAN_TIMEOUTS_SECONDS.map(Duration::from_secs) {
@@ -217,7 +237,7 @@ async fn first_result<T, F: Future<Output = Result<T>>>(mut scan: impl FnMut() -
     ))
 }
 
-/// Returns the end of a message, with the way that needs no check.
+/// Returns the end of an error message, which names a way to go on although there is a writer.
 fn alternative(purpose: Purpose) -> String {
     match purpose {
         Purpose::Task => format!("; {SHARING_ADVICE}"),

@@ -1,5 +1,9 @@
-//! Finds what writes to a volume: containers, and processes with open files. The managers cannot stop them, so
-//! [tasks and commands](super::writer_checks) wait or fail beside them. Everything here blocks.
+//! Decides which containers and processes count as writers of a volume.
+//!
+//! [`Writers`] is an index of the results of one scan: the mounts of containers that the engine lists, and the
+//! [open files](super::open_files) of processes. The managers cannot stop these writers, so
+//! [tasks and commands](super::writer_checks) wait or fail beside them. The [`Purpose`] decides which kinds of access
+//! count. No rule depends on the name of a program. All functions block.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,9 +18,9 @@ use super::{
 };
 use crate::executor::{ContainerId, volumes::ForeignMount};
 
-/// The host and the engines always write here. A task that mounts one of these, or a directory above it, is there to
-/// reach the files of others, as a log shipper or Portainer is.
-const PATHS_OF_OTHERS: [&str; 4] = [
+/// Directories that the host and the engines always write to. A task that mounts one of these, or a directory above it,
+/// is meant to reach the files of other programs, as a log shipper or Portainer is.
+const SYSTEM_PATHS: [&str; 4] = [
     "/var/log/journal",
     "/var/lib/docker/containers",
     "/var/lib/docker/volumes",
@@ -26,16 +30,18 @@ const PATHS_OF_OTHERS: [&str; 4] = [
 /// What is to be done with the files. It decides which writers count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
+    /// A task is going to write to the files.
     Task,
-    /// The last pass also fails if it finds a change.
+    /// The files are backed up. As a second safeguard, the last pass of the backup fails if it finds a change.
     Backup,
-    /// They are moved, set aside or deleted.
+    /// The files are moved, set aside or deleted.
     Replacement,
-    /// Former data beside them is deleted. A container that has mounted them earlier may have followed that.
+    /// Former data beside the files is deleted. A container that the engine lists with a mount of the files may have
+    /// mounted them before they were replaced, and then it uses the former data.
     Pruning,
 }
 
-/// A directory or a file, or the storage of the host that has the files.
+/// Where the files of a volume are: at a path that the engine has chosen, or on storage of the host.
 #[derive(Clone, Debug)]
 pub(super) enum Place {
     OfEngine(PathBuf),
@@ -45,24 +51,26 @@ pub(super) enum Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Writer {
     Foreign(ForeignWriter),
-    /// Has the name of its service.
+    /// A task of this node, with the name of its service.
     Task(String),
 }
 
-/// How a writer reaches a file or a directory. In order, the plainest evidence is first.
+/// How a writer reaches a file or a directory. The clearest evidence sorts first, and is the one that is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Access {
-    /// The engine lists this source. The container may have what was there before.
+    /// The engine lists the path as the source of a container's mount. The container may still use a directory that was
+    /// at this path earlier.
     Mount,
-    /// By an open file, the working directory or a mount.
+    /// A process in a container has it as an open file, as its working directory or as a mount.
     InContainer,
-    /// A program of the host keeps its state there.
+    /// A program of the host both reads and writes the file, so it keeps its state there.
     State,
     /// A program of the host writes a log or a file that it does not read.
     Output,
 }
 
 impl Access {
+    /// Returns the access of a process outside of containers. Only its open files count.
     fn on_host(mode: OpenMode) -> Option<Self> {
         match mode {
             OpenMode::WorkingDirectory | OpenMode::Mount => None,
@@ -75,9 +83,10 @@ impl Access {
 #[derive(Debug)]
 pub(super) struct Writers {
     mounts: Mounts,
-    all: Vec<Writer>,
-    /// These two have indexes into `all`.
+    writers: Vec<Writer>,
+    /// For each volume that a container mounts by its name, the index of that container in `writers`.
     by_volume: BTreeMap<String, usize>,
+    /// For each file or directory, the kinds of access with the indexes of their writers.
     by_location: BTreeMap<Location, BTreeSet<(Access, usize)>>,
 }
 
@@ -88,9 +97,9 @@ impl Writers {
         tasks: &[(ContainerId, String)],
         processes: Vec<Process>,
     ) -> Self {
-        let mut writers = Self {
+        let mut index = Self {
             mounts: Mounts::of_host(),
-            all: Vec::new(),
+            writers: Vec::new(),
             by_volume: BTreeMap::new(),
             by_location: BTreeMap::new(),
         };
@@ -100,43 +109,54 @@ impl Writers {
         for mount in foreign {
             let writer = Writer::Foreign(ForeignWriter::new(&mount.container, None));
             containers.insert(mount.container_id.clone(), writer.clone());
-            let named = mount.volume.clone().map(|name| (name, writers.all.len()));
-            writers.by_volume.extend(named);
-            let source = writers.mounts.resolve(&mount.source);
-            writers.add(writer, [(writers.mounts.locate(&source), Access::Mount)]);
+            if let Some(name) = &mount.volume {
+                index.by_volume.insert(name.clone(), index.writers.len());
+            }
+            let source = index.mounts.resolve(&mount.source);
+            index.add(writer, [(index.mounts.locate(&source), Access::Mount)]);
         }
         for process in processes {
-            let mut known = containers.iter();
-            let container = known.find(|(id, _)| process.cgroups.contains(&id.0));
+            let container = containers
+                .iter()
+                .find(|(id, _)| process.cgroups.contains(&id.0));
+            let is_in_container = container.is_some() || process.is_in_container;
+            let writer = match container {
+                Some((_, writer)) => writer.clone(),
+                None => Writer::Foreign(ForeignWriter::new(&process.name, Some(process.id))),
+            };
             let files = process.files.into_iter().filter_map(|(file, mode)| {
-                let access = if container.is_some() || process.is_in_container {
+                let access = if is_in_container {
                     Access::InContainer
                 } else {
                     Access::on_host(mode)?
                 };
                 Some((file, access))
             });
-            let own = || Writer::Foreign(ForeignWriter::new(&process.name, Some(process.id)));
-            writers.add(container.map_or_else(own, |(_, it)| it.clone()), files);
+            index.add(writer, files);
         }
-        writers
+        index
     }
 
     fn add(&mut self, writer: Writer, files: impl IntoIterator<Item = (Location, Access)>) {
         for (file, access) in files {
-            let known = self.by_location.entry(file).or_default();
-            known.insert((access, self.all.len()));
+            let accesses = self.by_location.entry(file).or_default();
+            accesses.insert((access, self.writers.len()));
         }
-        self.all.push(writer);
+        self.writers.push(writer);
     }
 
+    /// Returns a writer of the volume with this name whose files are at `place`. A container that mounts the volume by
+    /// its name counts for every purpose.
     pub(super) fn find(
         &self,
         name: &str,
         place: Option<&Place>,
         purpose: Purpose,
     ) -> Option<&Writer> {
-        let by_name = self.by_volume.get(name).and_then(|at| self.all.get(*at));
+        let by_name = self
+            .by_volume
+            .get(name)
+            .and_then(|index| self.writers.get(*index));
         by_name.or_else(|| self.find_at(place?, purpose))
     }
 
@@ -152,30 +172,37 @@ impl Writers {
             trees.extend(self.mounts.locate_device(path, options));
         }
         let host_path = (storage.is_some() && device.is_none()).then_some(path);
-        let is_above = |path: &Path| {
-            PATHS_OF_OTHERS
-                .iter()
-                .any(|it| Path::new(it).starts_with(path))
-        };
-        let is_of_others = host_path.is_some_and(is_above);
-        let counts = |access: Access, is_root: bool| match purpose {
-            Purpose::Task if is_of_others => access == Access::Mount && is_root,
-            // A path is also there to take the logs and the files that programs of the host deliver.
+        let is_system_path = host_path.is_some_and(contains_system_path);
+        let is_writer = |access: Access, is_root: bool| match purpose {
+            // Only a container that mounts exactly the same path competes with such a task.
+            Purpose::Task if is_system_path => access == Access::Mount && is_root,
+            // A path of the host is often meant to receive the logs or files that programs of the host write.
             Purpose::Task | Purpose::Backup => host_path.is_none() || access != Access::Output,
             Purpose::Replacement => true,
             Purpose::Pruning => access == Access::Mount,
         };
-        let inside = trees.iter().flat_map(|tree| {
-            let following = self.by_location.range(tree..);
-            following.take_while(|(file, _)| tree.contains(file))
-        });
-        let found = inside.filter_map(|(file, all)| {
-            let is_root = trees.first() == Some(file);
-            all.iter().find(|(access, _)| counts(*access, is_root))
-        });
-        let (_, index) = found.min()?;
-        self.all.get(*index)
+        let mut matches: Vec<&(Access, usize)> = Vec::new();
+        for tree in &trees {
+            let files_from_tree = self.by_location.range(tree..);
+            for (file, accesses) in files_from_tree.take_while(|(file, _)| tree.contains(file)) {
+                let is_root = trees.first() == Some(file);
+                matches.extend(
+                    accesses
+                        .iter()
+                        .find(|(access, _)| is_writer(*access, is_root)),
+                );
+            }
+        }
+        let (_, index) = matches.into_iter().min()?;
+        self.writers.get(*index)
     }
+}
+
+/// Returns whether the path is one of the [`SYSTEM_PATHS`] or a directory above one.
+fn contains_system_path(path: &Path) -> bool {
+    SYSTEM_PATHS
+        .iter()
+        .any(|system_path| Path::new(system_path).starts_with(path))
 }
 
 #[cfg(test)]

@@ -1,29 +1,25 @@
-//! Named volumes of Docker Engine.
+//! The named volumes of Docker Engine: its [`VolumeStore`], and a check of a new container's volumes.
 //!
-//! The engine creates a volume for the first container that uses it. If a later container names
-//! other options, the engine silently ignores them, and the application would write to the old
-//! place (moby `daemon/volume/service/store.go`, `create`). Such a task is rejected here.
+//! The engine creates a volume for the first container that uses it. If a later container names other options, the
+//! engine silently ignores them, and the application would write to the old place (moby
+//! `daemon/volume/service/store.go`, `create`). [`check`] rejects such a task.
+//!
+//! Removed data is kept in a volume of its own, [`FORMER_DATA_VOLUME`], which the list of volumes leaves out.
 
-use super::Docker;
-use crate::executor::{
-    ContainerId,
-    volumes::{ForeignMount, NamedVolume, VolumeStore, is_unnamed, kept_record},
-};
-use async_trait::async_trait;
-use bollard::{
-    models::VolumeCreateRequest,
-    query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
-};
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
+use async_trait::async_trait;
 use bollard::{
     Docker as Client,
-    models::{ContainerInspectResponse, ContainerSummary, Volume, VolumeScopeEnum},
+    models::{
+        ContainerInspectResponse, ContainerSummary, Volume, VolumeCreateRequest, VolumeScopeEnum,
+    },
+    query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
 use muster_types::{
     assignment::Assignment,
@@ -33,8 +29,11 @@ use muster_types::{
     volume::FORMER_DATA_VOLUME,
 };
 
-use super::{failure, ownership};
-use crate::executor::{ExecutorError, Result, labels};
+use super::{Docker, failure, ownership};
+use crate::executor::{
+    ContainerId, ExecutorError, Result, labels,
+    volumes::{ForeignMount, NamedVolume, VolumeStore, is_unnamed, kept_record},
+};
 
 #[async_trait]
 impl VolumeStore for Docker {
@@ -48,15 +47,15 @@ impl VolumeStore for Docker {
             .map_err(failure::of_engine)?
             .volumes
             .unwrap_or_default();
-        let of_users = volumes
+        let user_volumes = volumes
             .into_iter()
             .filter(|volume| volume.name != FORMER_DATA_VOLUME);
-        Ok(of_users.map(named).collect())
+        Ok(user_volumes.map(to_named_volume).collect())
     }
 
     async fn find(&self, name: &str) -> Result<Option<NamedVolume>> {
         match self.client().await?.inspect_volume(name).await {
-            Ok(volume) => Ok(Some(named(volume))),
+            Ok(volume) => Ok(Some(to_named_volume(volume))),
             Err(error) if failure::is_not_found(&error) => Ok(None),
             Err(error) => Err(failure::of_engine(error)),
         }
@@ -73,7 +72,7 @@ impl VolumeStore for Docker {
             .await?
             .create_volume(request)
             .await
-            .map(named)
+            .map(to_named_volume)
             .map_err(failure::of_engine)
     }
 
@@ -84,7 +83,7 @@ impl VolumeStore for Docker {
             .await?
             .list_containers(None::<ListContainersOptions>)
             .await;
-        let mut found = Vec::new();
+        let mut mounts = Vec::new();
         for container in listed.map_err(failure::of_engine)? {
             let id = container.id.clone().unwrap_or_default();
             let label = |name: &str| container.labels.as_ref()?.get(name);
@@ -94,12 +93,12 @@ impl VolumeStore for Docker {
                 continue;
             }
             let name = name_of(&container);
-            let written = container
+            let writable = container
                 .mounts
                 .iter()
                 .flatten()
                 .filter(|mount| mount.rw == Some(true));
-            found.extend(written.map(|mount| ForeignMount {
+            mounts.extend(writable.map(|mount| ForeignMount {
                 container_id: ContainerId(id.clone()),
                 container: name.to_owned(),
                 volume: mount.name.clone(),
@@ -107,21 +106,21 @@ impl VolumeStore for Docker {
                 source: mount.source.clone().unwrap_or_default().into(),
             }));
         }
-        Ok(found)
+        Ok(mounts)
     }
 
     fn docker_socket(&self) -> Option<&Path> {
         Some(&self.options.socket)
     }
 
-    /// The daemon's unit has `PrivateTmp=`.
+    /// The daemon's systemd unit has `PrivateTmp=`, so it sees other files in these directories than the engine does.
     fn shares_path(&self, path: &Path) -> bool {
         !path.starts_with("/tmp") && !path.starts_with("/var/tmp")
     }
 
-    /// The engine would take any other directory among its volumes for one too, and the daemon's unit cannot rename
-    /// files to a place outside of them.
-    async fn former_directory(&self, creates: bool) -> Result<Option<std::path::PathBuf>> {
+    /// The directory is that of a real volume. The daemon's unit cannot rename files to a place outside of the engine's
+    /// volumes, and the engine would treat any other directory among them as a volume anyway.
+    async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>> {
         let volume = if creates {
             Some(
                 self.create(FORMER_DATA_VOLUME, &VolumeOptions::default())
@@ -133,16 +132,16 @@ impl VolumeStore for Docker {
         Ok(volume.and_then(|volume| volume.data))
     }
 
-    /// The engine cannot rename a volume, so it keeps the name that the engine has given it.
+    /// The engine cannot rename a volume, so each volume keeps its generated name and gets a [`kept_record`].
     async fn keep_image_volumes(
         &self,
         assignment: &Assignment,
         container: &ContainerId,
     ) -> Result<BTreeMap<String, String>> {
-        let found = self.inspected(&container.0).await?;
+        let details = self.inspected(&container.0).await?;
         let spec = &assignment.template.spec.container;
         let mut kept = BTreeMap::new();
-        for volume in unnamed(&found).filter(|volume| spec.has_own_data_at(volume.target)) {
+        for volume in unnamed(&details).filter(|volume| spec.has_own_data_at(volume.target)) {
             record_as_kept(volume.data).map_err(|error| {
                 ExecutorError::Failed(format!("cannot keep volume {}: {error}", volume.name))
             })?;
@@ -182,6 +181,7 @@ impl UnnamedVolume<'_> {
     }
 }
 
+/// Returns the volumes of a container whose names the engine has generated.
 pub(super) fn unnamed(
     container: &ContainerInspectResponse,
 ) -> impl Iterator<Item = UnnamedVolume<'_>> {
@@ -194,12 +194,14 @@ pub(super) fn unnamed(
     })
 }
 
+/// Creates the [`kept_record`] of a volume, and syncs its directory.
 fn record_as_kept(data: &Path) -> io::Result<()> {
     let record = kept_record(data);
     File::create(&record)?;
     File::open(record.with_file_name(""))?.sync_all()
 }
 
+/// Returns the name of a container, or its id if it has none.
 pub(super) fn name_of(container: &ContainerSummary) -> &str {
     let mut names = container
         .names
@@ -213,9 +215,9 @@ pub(super) fn name_of(container: &ContainerSummary) -> &str {
         .unwrap_or_default()
 }
 
-fn named(volume: Volume) -> NamedVolume {
+fn to_named_volume(volume: Volume) -> NamedVolume {
     let is_local = volume.driver == VolumeOptions::LOCAL && volume.options.is_empty();
-    let mount_point = std::path::PathBuf::from(volume.mountpoint);
+    let mount_point = PathBuf::from(volume.mountpoint);
     NamedVolume {
         name: volume.name,
         data: is_local.then(|| mount_point.clone()),
@@ -231,16 +233,20 @@ pub(super) async fn check(client: &Client, spec: &ContainerSpec) -> Result<()> {
         let MountSource::Volume { name, options } = &mount.source else {
             continue;
         };
-        if name.is_empty() || options.driver.is_empty() && options.driver_options.is_empty() {
+        let has_options = !options.driver.is_empty() || !options.driver_options.is_empty();
+        if name.is_empty() || !has_options {
             continue;
         }
         match client.inspect_volume(name).await {
-            Ok(existing) => conflict(name, options, &existing)
-                .map_or(Ok(()), |why| Err(ExecutorError::Rejected(why)))?,
+            Ok(existing) => {
+                if let Some(message) = conflict(name, options, &existing) {
+                    return Err(ExecutorError::Rejected(message));
+                }
+            }
             Err(error) if failure::is_not_found(&error) => {}
             Err(error) => match failure::of_engine(error) {
-                away @ ExecutorError::Unavailable(_) => return Err(away),
-                // The creation of the container shows the same mistake with its cause.
+                unavailable @ ExecutorError::Unavailable(_) => return Err(unavailable),
+                // The creation of the container will fail too, and report the cause.
                 ExecutorError::Rejected(_) | ExecutorError::Gone | ExecutorError::Failed(_) => {}
             },
         }
@@ -251,14 +257,14 @@ pub(super) async fn check(client: &Client, spec: &ContainerSpec) -> Result<()> {
 /// Returns the difference between an existing volume and the wanted one. Options can contain
 /// passwords, so only their names are shown.
 fn conflict(name: &str, wanted: &VolumeOptions, existing: &Volume) -> Option<String> {
-    let plain = |driver: &str| driver.trim_end_matches(":latest").to_owned();
-    let next = format!(
+    let without_tag = |driver: &str| driver.trim_end_matches(":latest").to_owned();
+    let next_step = format!(
         "remove it there with `docker volume rm {name}` if its files are not needed, or give the \
          new volume another name"
     );
-    if !wanted.driver.is_empty() && plain(&wanted.driver) != plain(&existing.driver) {
+    if !wanted.driver.is_empty() && without_tag(&wanted.driver) != without_tag(&existing.driver) {
         return Some(format!(
-            "volume {name} exists on this node with the driver {} instead of {}; {next}",
+            "volume {name} exists on this node with the driver {} instead of {}; {next_step}",
             existing.driver, wanted.driver
         ));
     }
@@ -268,31 +274,24 @@ fn conflict(name: &str, wanted: &VolumeOptions, existing: &Volume) -> Option<Str
     if wanted.driver_options.is_empty() || is_shared {
         return None;
     }
-    let known: HashMap<&str, &str> = existing
-        .options
-        .iter()
-        .map(|(key, value)| (key.as_str(), value.as_str()))
+    let keys: BTreeSet<&String> = wanted
+        .driver_options
+        .keys()
+        .chain(existing.options.keys())
         .collect();
-    let wanted = &wanted.driver_options;
-    let mut differing: Vec<&str> = wanted
-        .iter()
-        .filter(|(key, value)| known.get(key.as_str()) != Some(&value.as_str()))
-        .map(|(key, _)| key.as_str())
-        .chain(
-            known
-                .keys()
-                .copied()
-                .filter(|key| !wanted.contains_key(*key)),
-        )
+    let differing: Vec<&str> = keys
+        .into_iter()
+        .filter(|key| wanted.driver_options.get(*key) != existing.options.get(*key))
+        .map(String::as_str)
         .collect();
-    differing.sort_unstable();
-    (!differing.is_empty()).then(|| {
-        format!(
-            "volume {name} exists on this node with other options ({}), which the engine would \
-             keep; {next}",
-            differing.join(", ")
-        )
-    })
+    if differing.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "volume {name} exists on this node with other options ({}), which the engine would \
+         keep; {next_step}",
+        differing.join(", ")
+    ))
 }
 
 #[cfg(test)]

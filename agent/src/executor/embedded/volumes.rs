@@ -1,15 +1,12 @@
-//! Named volumes of this node. Each is a directory, or a file system that is mounted for each container.
+//! The named volumes of the embedded engine, and its [`VolumeStore`].
 //!
-//! The first container that uses a volume decides its options. A later one that names others is
-//! rejected, because its application would write to another place than its user thinks.
+//! Each volume is a directory with the file `options.json`, and exists exactly while that file does. A plain volume has
+//! its data in the subdirectory `files`. A volume with options is a file system that is mounted for each container.
+//!
+//! The first container that uses a volume decides its options. A later container that names other options is rejected,
+//! because its application would write to another place than its user thinks. A removal first renames the directory, so
+//! a volume that is partly deleted is never used.
 
-use super::{EmbeddedExecutor, Inner, mounts};
-use crate::executor::{
-    inventory::Inventory,
-    volumes::{ForeignMount, NamedVolume, VolumeStore},
-};
-use async_trait::async_trait;
-use muster_files::{Durability, write_atomically};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
@@ -17,18 +14,24 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use async_trait::async_trait;
 use muster_engine::MountSource;
+use muster_files::{Durability, write_atomically};
 use muster_types::{assignment::Assignment, host_storage::HostStorage, mount::VolumeOptions};
 
-use super::of_disk;
-use crate::executor::{ContainerId, ExecutorError, Result, inventory::VolumeDetails};
+use super::{EmbeddedExecutor, Inner, mounts, of_disk};
+use crate::executor::{
+    ContainerId, ExecutorError, Result,
+    inventory::{Inventory, VolumeDetails},
+    volumes::{ForeignMount, NamedVolume, VolumeStore},
+};
 
 /// File with the options of a volume.
-const OPTIONS: &str = "options.json";
-/// Prefix of a volume's directory while it is deleted. No name of a volume begins like it.
-const DETACHED: &str = ".removed-";
+const OPTIONS_FILE: &str = "options.json";
+/// Prefix of a volume's directory while it is being deleted. No valid name of a volume begins with a dot.
+const DETACHED_PREFIX: &str = ".removed-";
 /// Directory with the removed data of all volumes.
-const FORMER: &str = ".former";
+const FORMER_DIRECTORY: &str = ".former";
 
 #[derive(Debug)]
 pub(super) struct Volumes {
@@ -41,15 +44,16 @@ impl Volumes {
         Ok(Self { dir })
     }
 
-    /// Takes a volume out of the list at once. Returns the directory that is left to [`delete`].
+    /// Renames the volume's directory, so the volume is gone at once. Returns the new path, which the caller passes to
+    /// [`delete`].
     pub(super) fn detach(&self, name: &str) -> Result<PathBuf> {
         let volume = self.dir.join(name);
-        if !is_name(name) || !volume.join(OPTIONS).exists() {
+        if !is_valid_name(name) || !volume.join(OPTIONS_FILE).exists() {
             return Err(ExecutorError::Gone);
         }
         let detached = self
             .dir
-            .join(format!("{DETACHED}{:016x}", rand::random::<u64>()));
+            .join(format!("{DETACHED_PREFIX}{:016x}", rand::random::<u64>()));
         fs::rename(volume, &detached).map_err(of_disk)?;
         Ok(detached)
     }
@@ -57,7 +61,11 @@ impl Volumes {
     /// Completes the removals that a stop of the daemon has interrupted.
     pub(super) fn sweep(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)?.flatten() {
-            if entry.file_name().to_string_lossy().starts_with(DETACHED) {
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(DETACHED_PREFIX)
+            {
                 std::thread::spawn(move || fs::remove_dir_all(entry.path()));
             }
         }
@@ -66,7 +74,7 @@ impl Volumes {
 
     /// Creates the volume if it does not exist. Returns the options that it has.
     pub(super) fn create(&self, name: &str, options: &VolumeOptions) -> Result<VolumeOptions> {
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(ExecutorError::Rejected(format!(
                 "a volume cannot have the name {name}; use letters, digits, and . _ - after the \
                  first letter"
@@ -79,7 +87,7 @@ impl Volumes {
                 options.driver
             )));
         }
-        self.known(name, options).map_err(of_disk)
+        self.read_or_store_options(name, options).map_err(of_disk)
     }
 
     /// Creates a volume from a directory on the same file system, unless it has been moved there already.
@@ -98,15 +106,16 @@ impl Volumes {
     /// Returns the source of a mount. Creates the volume if it does not exist.
     pub(super) fn source(&self, name: &str, options: &VolumeOptions) -> Result<MountSource> {
         let dir = self.dir.join(name);
-        let known = self.create(name, options)?;
-        if !options.driver_options.is_empty() && known.driver_options != options.driver_options {
-            let before = &known.driver_options;
-            let now = &options.driver_options;
+        let stored = self.create(name, options)?;
+        if !options.driver_options.is_empty() && stored.driver_options != options.driver_options {
+            let stored_options = &stored.driver_options;
+            let wanted_options = &options.driver_options;
             // Options can contain passwords, so only their names are shown.
-            let all: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
-            let differing = all
+            let keys: BTreeSet<&String> =
+                stored_options.keys().chain(wanted_options.keys()).collect();
+            let differing = keys
                 .into_iter()
-                .filter(|one| before.get(*one) != now.get(*one));
+                .filter(|key| stored_options.get(*key) != wanted_options.get(*key));
             let differing: Vec<&str> = differing.map(String::as_str).collect();
             return Err(ExecutorError::Rejected(format!(
                 "volume {name} exists on this node with other options ({}); remove {} if its \
@@ -115,7 +124,7 @@ impl Volumes {
                 dir.display()
             )));
         }
-        Ok(match device(&known, dir, !options.no_copy) {
+        Ok(match device(&stored, dir, !options.no_copy) {
             Some(device) => device,
             None => MountSource::Volume {
                 dir: self.files(name),
@@ -129,12 +138,12 @@ impl Volumes {
         let mut volumes = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
-            let record = entry.path().join(OPTIONS);
-            // A volume that is made right now has none yet.
+            let record = entry.path().join(OPTIONS_FILE);
+            // A volume that is just being created has no options yet.
             let (Ok(text), Ok(name)) = (fs::read(&record), entry.file_name().into_string()) else {
                 continue;
             };
-            if !is_name(&name) {
+            if !is_valid_name(&name) {
                 continue;
             }
             let options: VolumeOptions = serde_json::from_slice(&text)?;
@@ -150,22 +159,32 @@ impl Volumes {
                 size_bytes: None,
             });
         }
-        volumes.sort_by(|one, other| one.name.cmp(&other.name));
+        volumes.sort_by(|left, right| left.name.cmp(&right.name));
+        Ok(volumes)
+    }
+
+    fn list_named(&self) -> io::Result<Vec<NamedVolume>> {
+        let mut volumes = Vec::new();
+        for details in self.list()? {
+            volumes.extend(self.find(&details.name)?);
+        }
         Ok(volumes)
     }
 
     fn find(&self, name: &str) -> io::Result<Option<NamedVolume>> {
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Ok(None);
         }
-        match fs::read(self.dir.join(name).join(OPTIONS)) {
-            Ok(text) => Ok(Some(self.named(name, &serde_json::from_slice(&text)?))),
+        match fs::read(self.dir.join(name).join(OPTIONS_FILE)) {
+            Ok(text) => Ok(Some(
+                self.to_named_volume(name, &serde_json::from_slice(&text)?),
+            )),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    fn named(&self, name: &str, options: &VolumeOptions) -> NamedVolume {
+    fn to_named_volume(&self, name: &str, options: &VolumeOptions) -> NamedVolume {
         NamedVolume {
             name: name.to_owned(),
             data: options.is_local().then(|| self.files(name)),
@@ -181,14 +200,19 @@ impl Volumes {
         Some(name.to_str()?.to_owned())
     }
 
+    /// Returns the directory with the data of a plain volume.
     fn files(&self, name: &str) -> PathBuf {
         self.dir.join(name).join("files")
     }
 
-    /// Returns the options that the volume has, or gives it these.
-    fn known(&self, name: &str, options: &VolumeOptions) -> io::Result<VolumeOptions> {
+    /// Returns the stored options of the volume. If it does not exist, it is created with these options.
+    fn read_or_store_options(
+        &self,
+        name: &str,
+        options: &VolumeOptions,
+    ) -> io::Result<VolumeOptions> {
         let dir = self.dir.join(name);
-        let record = dir.join(OPTIONS);
+        let record = dir.join(OPTIONS_FILE);
         match fs::read(&record) {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -208,13 +232,7 @@ impl Volumes {
 #[async_trait]
 impl VolumeStore for EmbeddedExecutor {
     async fn list(&self) -> Result<Vec<NamedVolume>> {
-        let list = |volumes: &Volumes| {
-            let listed = volumes.list()?.into_iter();
-            listed
-                .filter_map(|volume| volumes.find(&volume.name).transpose())
-                .collect::<io::Result<_>>()
-        };
-        self.blocking(move |inner| list(&inner.volumes))
+        self.blocking(|inner| inner.volumes.list_named())
             .await?
             .map_err(of_disk)
     }
@@ -236,7 +254,7 @@ impl VolumeStore for EmbeddedExecutor {
     }
 
     async fn former_directory(&self, _creates: bool) -> Result<Option<PathBuf>> {
-        Ok(Some(self.0.volumes.dir.join(FORMER)))
+        Ok(Some(self.0.volumes.dir.join(FORMER_DIRECTORY)))
     }
 
     async fn keep_image_volumes(
@@ -258,7 +276,7 @@ impl VolumeStore for EmbeddedExecutor {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)
 }
@@ -273,7 +291,7 @@ pub(super) fn size(directory: &Path) -> u64 {
     crate::volumes::measure(directory, usize::MAX).map_or(0, |size| size.bytes)
 }
 
-/// Converts the options `type`, `device` and `o` of Docker's local driver.
+/// Converts the options `type`, `device` and `o` of Docker's local driver. Returns `None` for a plain volume.
 fn device(options: &VolumeOptions, volume: PathBuf, copies: bool) -> Option<MountSource> {
     let option = |name: &str| {
         options
@@ -286,12 +304,12 @@ fn device(options: &VolumeOptions, volume: PathBuf, copies: bool) -> Option<Moun
     if device.is_empty() && option("type").is_empty() {
         return None;
     }
-    let own = option("o");
-    let own = own.split(',').filter(|one| !one.is_empty());
+    let mount_options = option("o");
+    let mount_options = mount_options.split(',').filter(|value| !value.is_empty());
     Some(MountSource::Device {
         kind: option("type"),
         device,
-        options: own.map(str::to_owned).collect(),
+        options: mount_options.map(str::to_owned).collect(),
         volume: Some(volume),
         copies,
     })

@@ -1,10 +1,13 @@
-//! The waits for a task's volumes: for the managers' word that they are the newest, and for
-//! other writers to stop.
+//! The steps in which a task waits until it may use its volumes.
+//!
+//! A task waits until the managers have confirmed that this node's copies are current, and until nothing else writes to
+//! its data. These waits have no timeout. They end when the condition holds or the task is cancelled, and the task's
+//! status shows the reason meanwhile.
 
 use std::time::Duration;
 
 use muster_types::{
-    mount::{MountSource, plain_path},
+    mount::{Mount, MountSource, plain_path},
     volume::Claim,
 };
 use tokio::time::Instant;
@@ -17,9 +20,10 @@ const WRITER_INTERVAL: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 4;
 
 impl Actor {
-    /// Returns false if the task is cancelled meanwhile.
+    /// Waits until the volumes are confirmed and have no other writer. Returns false if the task is cancelled.
     pub(super) async fn may_use_volumes(&mut self) -> bool {
         while self.are_volumes_confirmed().await && self.is_only_writer().await {
+            // The managers may have withdrawn their confirmation during the wait for other writers.
             if !self.assignment().awaits_volumes {
                 return true;
             }
@@ -27,6 +31,7 @@ impl Actor {
         false
     }
 
+    /// Waits until the managers confirm that this node has the current data. Returns false if the task is cancelled.
     async fn are_volumes_confirmed(&mut self) -> bool {
         if !self.assignment().awaits_volumes {
             return true;
@@ -44,35 +49,24 @@ impl Actor {
         may_use
     }
 
+    /// Waits while a foreign container or process writes to a volume that the task writes to. Returns false if the task
+    /// is cancelled.
     async fn is_only_writer(&mut self) -> bool {
         let assignment = self.assignment();
         let volumes = self.context.volumes.clone();
-        let is_written = |claim: &&Claim| {
-            assignment
-                .template
-                .spec
-                .container
-                .mounts
-                .iter()
-                .any(|mount| {
-                    mount.is_exclusive()
-                        && match (&mount.source, &claim.storage) {
-                            (MountSource::Volume { name, .. }, _) => *name == claim.name,
-                            (MountSource::Bind { path, .. }, Some(storage)) => {
-                                plain_path(path) == storage.path()
-                            }
-                            (_, _) => false,
-                        }
-                })
-        };
-        let written = assignment.volumes.iter().filter(is_written);
+        let mounts = &assignment.template.spec.container.mounts;
+        let written = assignment
+            .volumes
+            .iter()
+            .filter(|claim| mounts.iter().any(|mount| writes_to(mount, claim)));
         let names: Vec<_> = written
             .map(|claim| (claim.name.clone(), claim.storage.clone()))
             .collect();
         names.is_empty() || self.wait_for(|| volumes.check_for_task(&names)).await
     }
 
-    /// Returns false if the task is cancelled meanwhile.
+    /// Waits while a task of another stack writes to the same files under another name. Returns false if the task is
+    /// cancelled.
     pub(super) async fn has_no_alias(&mut self) -> bool {
         let volumes = self.context.volumes.clone();
         let orders = self.orders.clone();
@@ -80,7 +74,8 @@ impl Actor {
         self.wait_for(admit).await
     }
 
-    /// Repeats a check of the other writers until it passes, or the task may share its data.
+    /// Repeats a check for other writers until it passes, or until the task is allowed to share its data. Returns false
+    /// if the task is cancelled.
     async fn wait_for<F: Future<Output = Result<()>>>(&mut self, check: impl Fn() -> F) -> bool {
         let mut stop = self.stop_signal();
         let mut is_hindered = false;
@@ -104,5 +99,17 @@ impl Actor {
             self.reporter.recovered();
         }
         true
+    }
+}
+
+/// Returns whether the mount writes to the claimed volume and does not share it.
+fn writes_to(mount: &Mount, claim: &Claim) -> bool {
+    if !mount.is_exclusive() {
+        return false;
+    }
+    match (&mount.source, &claim.storage) {
+        (MountSource::Volume { name, .. }, _) => *name == claim.name,
+        (MountSource::Bind { path, .. }, Some(storage)) => plain_path(path) == storage.path(),
+        (_, _) => false,
     }
 }

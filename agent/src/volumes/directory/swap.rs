@@ -1,4 +1,10 @@
-//! Puts other data in the place of a volume's data. Each step can be repeated after a crash.
+//! Replaces the data of a volume, and checks beforehand whether that is possible.
+//!
+//! A claim calls [`VolumeDirectory::swap`] after it has written the new marker. The present data is renamed to former
+//! data and is never deleted, unless it is an empty directory. Each step can be repeated after a crash.
+//!
+//! A mount point cannot be renamed, so its entries are moved one by one. A copy of a single file is a directory with
+//! the mode [`SINGLE_FILE_MODE`] that contains only this file. All functions block.
 
 use std::{
     fs::{self, File, Permissions},
@@ -13,18 +19,18 @@ use muster_types::volume::{Claim, Marker};
 use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
 use super::{
-    FORMER, Kind, MARKER, MarkerFile, VolumeDirectory, create_directory, former::has_changed,
-    suffix,
+    FORMER_PREFIX, MARKER_FILE, MarkerFile, StorageKind, VolumeDirectory, create_directory,
+    former::has_changed, marker_suffix,
 };
 use crate::volumes::{
     host_files::{self, Identity},
     measure,
     mounts::Mounts,
-    parts::MOUNTED,
+    parts::FILE_LINK_PREFIX,
     sizes::changed_ms,
 };
 
-/// Inside of a mount point, has the entries that are yet to move up.
+/// Name of a directory inside a mount point. It has the entries of the new data that have not been moved up yet.
 const FILLING: &str = "filling";
 
 /// Size of the largest list of extended attributes, and of the largest value.
@@ -42,23 +48,35 @@ impl VolumeDirectory {
 
     /// Returns whether storage of the host has files that no task of this volume has used.
     pub(super) fn has_other_files(&self) -> io::Result<bool> {
-        let is_own = self.marker_file()?.is_some_and(|file| {
-            file.identity
-                .is_none_or(|own| Some(own) == Identity::of(&self.data))
-                && (file.successor.is_none() || !self.has_changed_since(&file))
-        });
-        Ok(!matches!(self.kind, Kind::Engine) && !is_own && !host_files::is_empty(&self.data)?)
+        let belongs_to_volume = self
+            .marker_file()?
+            .is_some_and(|file| self.is_described_by(&file));
+        Ok(!matches!(self.kind, StorageKind::Engine)
+            && !belongs_to_volume
+            && !host_files::is_empty(&self.data)?)
+    }
+
+    /// Returns false if the data is another directory than the marker has recorded, or if it is a superseded copy that
+    /// something has changed.
+    fn is_described_by(&self, file: &MarkerFile) -> bool {
+        let has_same_identity = file
+            .identity
+            .is_none_or(|recorded| Some(recorded) == Identity::of(&self.data));
+        has_same_identity && (file.successor.is_none() || !self.has_changed_since(file))
     }
 
     /// Returns whether the claim would set the present data aside.
     pub(in crate::volumes) fn is_replaced_by(&self, claim: &Claim) -> bool {
-        claim.content.replaces_data()
-            && self.marker().is_ok_and(|found| found != Some(claim.marker))
-            || self.next(claim.marker).is_dir()
+        let begins_replacement = claim.content.replaces_data()
+            && self
+                .marker()
+                .is_ok_and(|stored| stored != Some(claim.marker));
+        begins_replacement || self.next(claim.marker).is_dir()
     }
 
-    /// Returns whether the data has this marker, and may have writes that no move has copied. A full disk may have
-    /// taken no record of the last pass, or of the successor.
+    /// Returns whether the data has this marker and may have writes that no move has copied.
+    ///
+    /// Data without a recorded last pass counts too. A full disk may have prevented that record.
     pub(in crate::volumes) fn may_have_late_writes(&self, marker: Marker) -> bool {
         let file = self.marker_file().ok().flatten();
         file.is_some_and(|file| {
@@ -66,75 +84,83 @@ impl VolumeDirectory {
         })
     }
 
-    /// Compares with the last pass of a move, or else with the last write of the marker.
+    /// Returns whether the data has changed since the last pass of a move began, or else since the marker was last
+    /// written. Data that cannot be read counts as changed.
     fn has_changed_since(&self, file: &MarkerFile) -> bool {
-        let written = || Some(changed_ms(&fs::metadata(self.records.join(MARKER)).ok()?));
-        let changed = measure(&self.data, usize::MAX).map(|size| size.changed_ms);
-        changed.is_none() || changed > file.copied_at.or_else(written)
+        let Some(size) = measure(&self.data, usize::MAX) else {
+            return true;
+        };
+        let unchanged_until = file.copied_at.or_else(|| {
+            let marker_stat = fs::metadata(self.records.join(MARKER_FILE)).ok()?;
+            Some(changed_ms(&marker_stat))
+        });
+        unchanged_until.is_none_or(|time| size.changed_ms > time)
     }
 
-    /// Returns why the data cannot be replaced, with the next step. `copy` is the new data, once it
-    /// is complete. `shown` is the path as its user knows it.
+    /// Fails if the data cannot be replaced. The message has the reason and the next step.
+    ///
+    /// `copy` is the new data, once it is complete. `shown_path` is the path of the data as its user knows it.
     pub(in crate::volumes) fn check_swap(
         &self,
-        shown: &str,
+        shown_path: &str,
         copy: Option<&Path>,
     ) -> Result<(), String> {
-        let unreadable =
-            |error: io::Error| format!("{shown} cannot be read ({error}); check the node's disk");
+        let unreadable = |error: io::Error| {
+            format!("{shown_path} cannot be read ({error}); check the node's disk")
+        };
         if self.is_mount_point() && !host_files::is_empty(&self.data).map_err(unreadable)? {
             return Err(format!(
-                "{shown} is a mount point with files, which cannot be set aside; stop its \
+                "{shown_path} is a mount point with files, which cannot be set aside; stop its \
                  services and move the files away, or restore with --as"
             ));
         }
-        if matches!(self.kind, Kind::Engine) {
+        if matches!(self.kind, StorageKind::Engine) {
             return Ok(());
         }
-        let recorded = self
+        let recorded_identity = self
             .marker_file()
             .map_err(unreadable)?
             .and_then(|file| file.identity);
-        if recorded.is_some_and(|before| before.has_own_disk)
-            && Identity::of(&self.data).is_none_or(|now| !now.has_own_disk)
+        if recorded_identity.is_some_and(|identity| identity.has_own_disk)
+            && Identity::of(&self.data).is_none_or(|identity| !identity.has_own_disk)
         {
             return Err(format!(
-                "{shown} was on a disk of its own, which is not mounted; mount it, or give it up \
+                "{shown_path} was on a disk of its own, which is not mounted; mount it, or give it up \
                  with `muster volume reset`"
             ));
         }
-        self.check_movable(shown)?;
-        // A clone of the project on each host has some of the same files.
-        let is_covered = || match copy {
-            Some(copy) => host_files::is_part_of(
-                &self.data,
-                &single_file(copy).flatten().unwrap_or(copy.to_owned()),
-            ),
-            None => host_files::digest(&self.data).is_some(),
-        };
-        if self.has_other_files().map_err(unreadable)? && !is_covered() {
+        self.check_movable(shown_path)?;
+        if self.has_other_files().map_err(unreadable)? && !self.may_be_contained_in(copy) {
             return Err(format!(
-                "{shown} has other files on this host; move them away, or choose another node"
+                "{shown_path} has other files on this host; move them away, or choose another node"
             ));
         }
         Ok(())
     }
 
-    /// Returns why storage of the host cannot be set aside.
-    pub(super) fn check_movable(&self, shown: &str) -> Result<(), String> {
+    /// Returns whether the new data has all of the present files, as it does if each host has a clone of the project.
+    /// Until the copy is complete, it only checks that the present files are few enough to be compared.
+    fn may_be_contained_in(&self, copy: Option<&Path>) -> bool {
+        let Some(copy) = copy else {
+            return host_files::digest(&self.data).is_some();
+        };
+        let new_data = single_file(copy).flatten().unwrap_or(copy.to_owned());
+        host_files::is_part_of(&self.data, &new_data)
+    }
+
+    /// Fails if storage of the host cannot be set aside. The message has the reason and the next step.
+    pub(super) fn check_movable(&self, shown_path: &str) -> Result<(), String> {
         let is_mounted_file = self.data.is_file() && host_files::is_mount_point(&self.data);
         let mounts = Mounts::read();
-        let kept = mounts
+        let contains_records = self.records.starts_with(&self.data);
+        let obstacle = mounts
             .below(&self.data)
-            .or(is_mounted_file.then_some(self.data.as_path()));
-        if let Some(kept) = kept.or(self
-            .records
-            .starts_with(&self.data)
-            .then_some(self.records.as_path()))
-        {
+            .or(is_mounted_file.then_some(self.data.as_path()))
+            .or(contains_records.then_some(self.records.as_path()));
+        if let Some(obstacle) = obstacle {
             return Err(format!(
-                "{shown} cannot be set aside, because it has {}; move that away first",
-                kept.display()
+                "{shown_path} cannot be set aside, because it has {}; move that away first",
+                obstacle.display()
             ));
         }
         let writable = fs::create_dir_all(&self.work)
@@ -149,13 +175,14 @@ impl VolumeDirectory {
         Ok(())
     }
 
-    /// Creates the next data of a reset.
+    /// Creates the empty next data of a reset. On storage of the host, it gets the type, the owner and the mode of the
+    /// present data.
     pub(super) fn create_empty(&self, next: &Path) -> io::Result<()> {
         create_directory(next)?;
-        let Some(present) = fs::metadata(&self.data)
-            .ok()
-            .filter(|_| !matches!(self.kind, Kind::Engine))
-        else {
+        if matches!(self.kind, StorageKind::Engine) {
+            return Ok(());
+        }
+        let Ok(present) = fs::metadata(&self.data) else {
             return Ok(());
         };
         // A task may reach the directory above, and put a link here.
@@ -175,42 +202,33 @@ impl VolumeDirectory {
             )?
             .into();
         }
-        // No engine gives a path of the host the owner that the image has there.
+        // The engines copy the owner from the image only to plain volumes, and not to paths of the host.
         fchown(&empty, Some(present.uid()), Some(present.gid()))?;
         empty.set_permissions(present.permissions())
     }
 
-    /// Completes the replacement by `next`, if one is pending. `former` is the marker of the present data.
-    pub(super) fn swap(&self, next: &Path, former: Option<Marker>) -> io::Result<()> {
+    /// Completes the replacement of the data by `next`, if one is pending. `moved_marker` is the marker of the present
+    /// data, if that was the source of a move.
+    pub(super) fn swap(&self, next: &Path, moved_marker: Option<Marker>) -> io::Result<()> {
         let filling = self.entry(FILLING);
-        let is_directory =
-            |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
         if is_directory(next) {
-            let used_at = self.marker_file()?.and_then(|file| file.former_used_at);
-            let unchanged =
-                former.filter(|_| used_at.is_some_and(|since| !has_changed(&self.data, since)));
-            let end = unchanged.map(suffix).unwrap_or_default();
-            match single_file(next)
-                .filter(|_| matches!(self.kind, Kind::Path) && !self.is_mount_point())
-            {
-                Some(file) => {
-                    if let Some(file) = file {
-                        self.set_aside(&end)?;
-                        fs::rename(file, &self.data)?;
-                    }
-                    fs::remove_dir(next)?;
+            let name_suffix = self.suffix_of_former(moved_marker)?;
+            let can_be_file = matches!(self.kind, StorageKind::Path) && !self.is_mount_point();
+            if can_be_file && let Some(remaining_file) = single_file(next) {
+                // Without a file, an interrupted swap has already put it in place.
+                if let Some(file) = remaining_file {
+                    self.set_aside(&name_suffix)?;
+                    fs::rename(file, &self.data)?;
                 }
-                None => {
-                    self.set_aside(&end)?;
-                    fs::rename(
-                        next,
-                        if self.is_mount_point() {
-                            &filling
-                        } else {
-                            &self.data
-                        },
-                    )?;
-                }
+                fs::remove_dir(next)?;
+            } else {
+                self.set_aside(&name_suffix)?;
+                let destination = if self.is_mount_point() {
+                    &filling
+                } else {
+                    &self.data
+                };
+                fs::rename(next, destination)?;
             }
             File::open(&self.work)?.sync_all()?;
         }
@@ -225,12 +243,26 @@ impl VolumeDirectory {
         Ok(())
     }
 
-    /// `end` follows the time in the name of the former data.
-    pub(super) fn set_aside(&self, end: &str) -> io::Result<()> {
+    /// Returns the end of the name that the present data gets as former data. It has the marker only if a move has
+    /// copied the data and nothing has changed since. Only former data with a marker in its name expires.
+    fn suffix_of_former(&self, moved_marker: Option<Marker>) -> io::Result<String> {
+        let copied_at = self.marker_file()?.and_then(|file| file.former_used_at);
+        if let Some(marker) = moved_marker
+            && let Some(copied_at) = copied_at
+            && !has_changed(&self.data, copied_at)
+        {
+            return Ok(marker_suffix(marker));
+        }
+        Ok(String::new())
+    }
+
+    /// Turns the data into former data, whose name has the present time and then `name_suffix`. An empty directory
+    /// leaves no former data.
+    pub(super) fn set_aside(&self, name_suffix: &str) -> io::Result<()> {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let former = self.entry(&format!("{FORMER}{}{end}", now.as_millis()));
+        let former = self.entry(&format!("{FORMER_PREFIX}{}{name_suffix}", now.as_millis()));
         if self.is_mount_point() {
             for entry in host_files::entries(&self.data)?.collect::<io::Result<Vec<_>>>()? {
                 create_directory(&former)?;
@@ -240,9 +272,10 @@ impl VolumeDirectory {
             self.rename_unless_empty(&former)?;
         }
         // The next task would replace these links, which changes the `ctime` of the former files.
-        let links = self.entries(|name| name.starts_with(MOUNTED));
-        for link in links.iter().filter(|_| matches!(self.kind, Kind::Engine)) {
-            fs::remove_file(link)?;
+        if matches!(self.kind, StorageKind::Engine) {
+            for link in self.entries(|name| name.starts_with(FILE_LINK_PREFIX)) {
+                fs::remove_file(link)?;
+            }
         }
         if former.exists() {
             self.record_setting_aside(&former);
@@ -250,6 +283,7 @@ impl VolumeDirectory {
         Ok(())
     }
 
+    /// Removes the data if it is an empty directory, and otherwise renames it to `former`.
     fn rename_unless_empty(&self, former: &Path) -> io::Result<()> {
         match fs::remove_dir(&self.data) {
             Err(error)
@@ -266,18 +300,29 @@ impl VolumeDirectory {
     }
 }
 
-/// Returns `None` unless the directory is the copy of a single file. That has left it once it is in its place.
+/// Returns whether the path is a directory. A symbolic link to one does not count.
+fn is_directory(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|stat| stat.is_dir())
+}
+
+/// Returns `None` unless the directory is the copy of a single file. The inner value is the path of that file, or
+/// `None` if the file has already been moved to its place.
 fn single_file(copy: &Path) -> Option<Option<PathBuf>> {
     let mut entries = fs::read_dir(copy).ok()?.flatten();
     let first = entries.next();
     let second = entries.next();
-    let is_file = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_file());
-    (fs::metadata(copy).ok()?.mode() & 0o7777 == SINGLE_FILE_MODE
-        && second.is_none()
-        && first.iter().all(is_file))
-    .then(|| first.map(|entry| entry.path()))
+    let mode = fs::metadata(copy).ok()?.mode() & 0o7777;
+    if mode != SINGLE_FILE_MODE || second.is_some() {
+        return None;
+    }
+    let Some(entry) = first else {
+        return Some(None);
+    };
+    let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
+    is_file.then(|| Some(entry.path()))
 }
 
+/// Copies the owner, the mode and the extended attributes.
 fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     let stat = fs::metadata(from)?;
     chown(to, Some(stat.uid()), Some(stat.gid()))?;

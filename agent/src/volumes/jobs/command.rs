@@ -1,4 +1,10 @@
-//! Runs commands in tasks: that of a dump, whose output goes to the volume process, and that of a verification.
+//! Runs a user's command in a task, either to dump a volume for a backup or to verify a restored copy.
+//!
+//! [`feed`] passes the output of a dump to the volume process, and [`check`] runs the command of a verification. A dump
+//! succeeds only if the command exits with code 0 and has written something, and if no output can have been lost.
+//!
+//! An engine may drop the unread output a short time after the command has exited. So [`feed`] reads the remaining
+//! output into memory once it notices the exit, and fails if the daemon has stalled for too long around that moment.
 
 use std::{fmt, pin::Pin, time::Duration};
 
@@ -15,38 +21,42 @@ use crate::executor::{
     command::{AttachedCommand, CommandOutput, CommandProcess, CommandSpec},
 };
 
-/// The end of the command's messages that a failure shows.
+/// Maximum number of bytes from the end of the command's messages that an error shows.
 const MESSAGES_BYTES_MAX: usize = 400;
 /// Maximum output that is kept in memory after the exit. The buffers of the engines have a few MiB.
 const TAIL_BYTES_MAX: usize = 32 << 20;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A longer pause in reading may outlast the time for which an engine keeps output after the exit.
 const PAUSE_MAX: Duration = Duration::from_millis(1_500);
-/// An engine hands over at least this much without a reader.
+/// Amount of output that an engine delivers in any case, even if nobody reads it in time.
 const BUFFERED_BYTES_MIN: usize = 64 << 10;
 
-/// Notices a pause in reading during which the command may have exited with full buffers.
+/// Detects a pause in reading during which the command may have exited while the engine's buffers were full.
 struct PauseWatch {
+    /// The last time at which no output was at risk, because it was read or because the command still ran.
     read_at: Instant,
-    /// The output since the last such pause.
+    /// The number of bytes that were read since the last such pause. `None` if there has been none.
     bytes_since: Option<usize>,
 }
 
 impl PauseWatch {
-    fn note(&mut self, has_exited: impl FnOnce() -> bool, bytes: usize) {
+    /// Records that `bytes` were read just now. Zero means that the daemon was ready to read, but there was no output.
+    fn record_read(&mut self, has_exited: impl FnOnce() -> bool, bytes: usize) {
         let pause = std::mem::replace(&mut self.read_at, Instant::now()).elapsed();
         if pause > PAUSE_MAX && has_exited() {
-            // A second pause must not hide the first.
-            self.bytes_since = Some(if self.may_lack_output() {
+            // If an earlier pause may have lost output, the count starts at a value that still says so.
+            let initial_bytes = if self.may_lack_output() {
                 BUFFERED_BYTES_MIN
             } else {
                 0
-            });
+            };
+            self.bytes_since = Some(initial_bytes);
         }
         self.bytes_since = self.bytes_since.map(|since| since.saturating_add(bytes));
     }
 
-    /// Returns whether the command still runs, and so has lost no output yet. The daemon can stall during the check.
+    /// Returns whether the command still runs, and so has lost no output yet. The time is taken before the check,
+    /// because the daemon can stall during it.
     fn confirm_running(&mut self, has_exited: impl FnOnce() -> bool) -> bool {
         let checked_at = Instant::now();
         let runs = !has_exited();
@@ -56,18 +66,19 @@ impl PauseWatch {
         runs
     }
 
-    /// More than the buffers hold shows that the command outlived the pause.
+    /// Returns whether the engine may have dropped output during a pause. Little output after the pause shows that
+    /// nothing had to be dropped. More output than the buffers hold shows that the command outlived the pause.
     fn may_lack_output(&self) -> bool {
         self.bytes_since
             .is_some_and(|bytes| (BUFFERED_BYTES_MIN..TAIL_BYTES_MAX).contains(&bytes))
     }
 }
 
-/// Stops a command whose backup is cancelled. A dump may hold locks.
+/// Stops the command if its backup is cancelled, because a dump may hold locks in a database.
 struct StopOnDrop(Option<Box<dyn CommandProcess>>);
 
 impl StopOnDrop {
-    /// The signal has no effect on a process that runs.
+    /// Probes the process with `SIGCONT`, which has no effect on a running process.
     fn has_exited(&self) -> bool {
         self.0
             .as_ref()
@@ -83,6 +94,7 @@ impl Drop for StopOnDrop {
     }
 }
 
+/// The end of a command's messages. It is displayed in parentheses, or not at all if it is empty.
 #[derive(Default)]
 struct LastMessages(Vec<u8>);
 
@@ -110,7 +122,7 @@ struct StartedCommand {
     input: Pin<Box<dyn AsyncWrite + Send>>,
 }
 
-fn of_engine(error: ExecutorError) -> String {
+fn engine_error(error: ExecutorError) -> String {
     format!("the command could not run to its end ({error}); check it with `muster exec`")
 }
 
@@ -123,7 +135,11 @@ async fn start(
         argv: super::pipefail::enable(argv)?,
         ..CommandSpec::default()
     };
-    match executor.attach(container, spec).await.map_err(of_engine)? {
+    match executor
+        .attach(container, spec)
+        .await
+        .map_err(engine_error)?
+    {
         AttachedCommand::Streams {
             output,
             process,
@@ -133,7 +149,7 @@ async fn start(
             process,
             input,
         }),
-        AttachedCommand::Detached => Err(of_engine(ExecutorError::Gone)),
+        AttachedCommand::Detached => Err(engine_error(ExecutorError::Gone)),
     }
 }
 
@@ -148,22 +164,23 @@ pub(super) async fn check(
         process,
         input: _input,
     } = start(executor, container, argv).await?;
-    let mut said = LastMessages::default();
+    let mut messages = LastMessages::default();
     while let Some(part) = output.next().await {
         let (CommandOutput::Stdout(bytes) | CommandOutput::Stderr(bytes)) =
-            part.map_err(of_engine)?;
-        said.push(&bytes);
+            part.map_err(engine_error)?;
+        messages.push(&bytes);
     }
-    match process.exit_code().await.map_err(of_engine)? {
+    match process.exit_code().await.map_err(engine_error)? {
         0 => Ok(()),
         code => Err(format!(
-            "the command exited with code {code}{said}; look at the data in a copy, which \
+            "the command exited with code {code}{messages}; look at the data in a copy, which \
              `muster volume restore --as` makes"
         )),
     }
 }
 
-/// Succeeds once the command has succeeded, and all its output is passed on.
+/// Runs the command of a dump, and writes its standard output to `data`. Succeeds once the command has succeeded and
+/// all of its output has been written.
 pub(super) async fn feed(
     executor: &dyn Executor,
     container: Option<ContainerId>,
@@ -185,10 +202,11 @@ pub(super) async fn feed(
     let mut errors = LastMessages::default();
     let mut is_empty = true;
     let mut backlog = BytesMut::new();
+    // While the command runs, nothing is buffered here, so a slow upload slows the command down.
     let mut backlog_max = 0;
     let mut checks = interval(EXIT_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut pauses = PauseWatch {
+    let mut pause_watch = PauseWatch {
         read_at: at_risk_since.unwrap_or_else(Instant::now),
         bytes_since: None,
     };
@@ -196,20 +214,20 @@ pub(super) async fn feed(
         let part = tokio::select! {
             part = output.next() => part,
             _ = checks.tick() => {
-                pauses.note(|| running.has_exited(), 0);
+                pause_watch.record_read(|| running.has_exited(), 0);
                 continue;
             }
         };
         let Some(part) = part else { break };
-        match part.map_err(of_engine)? {
+        match part.map_err(engine_error)? {
             CommandOutput::Stdout(bytes) => {
-                pauses.note(|| running.has_exited(), bytes.len());
+                pause_watch.record_read(|| running.has_exited(), bytes.len());
                 is_empty &= bytes.is_empty();
                 backlog.extend_from_slice(&bytes);
                 while backlog.len() > backlog_max {
                     tokio::select! {
                         () = pass_on(&mut backlog, &mut data) => {}
-                        _ = checks.tick() => if !pauses.confirm_running(|| running.has_exited()) {
+                        _ = checks.tick() => if !pause_watch.confirm_running(|| running.has_exited()) {
                             backlog_max = TAIL_BYTES_MAX;
                         },
                     }
@@ -221,12 +239,12 @@ pub(super) async fn feed(
     let process = running
         .0
         .take()
-        .ok_or_else(|| of_engine(ExecutorError::Gone))?;
-    match process.exit_code().await.map_err(of_engine)? {
+        .ok_or_else(|| engine_error(ExecutorError::Gone))?;
+    match process.exit_code().await.map_err(engine_error)? {
         0 if is_empty => Err(format!(
             "the command wrote nothing{errors}; let it write the backup to its standard output"
         )),
-        0 if at_risk_since.is_some() && pauses.may_lack_output() => Err(
+        0 if at_risk_since.is_some() && pause_watch.may_lack_output() => Err(
             "the daemon stalled while the command exited, so the engine may have dropped the \
                  end of its output; try again"
                 .to_owned(),
@@ -241,7 +259,8 @@ pub(super) async fn feed(
     }
 }
 
-/// Cancel-safe. If the volume process has exited, it reports why.
+/// Writes the backlog to the volume process. Cancel-safe. Never returns if that process has exited, because its own
+/// status then reports the cause.
 async fn pass_on(backlog: &mut BytesMut, data: &mut UnixStream) {
     if data.write_all_buf(backlog).await.is_err() {
         std::future::pending::<()>().await;
@@ -258,18 +277,18 @@ mod tests {
     async fn neither_a_stall_during_a_check_nor_a_second_pause_hides_a_pause() {
         // The clock has advanced after the first poll.
         let stall = || _ = tokio::time::advance(2 * PAUSE_MAX).now_or_never();
-        let mut pauses = PauseWatch {
+        let mut pause_watch = PauseWatch {
             read_at: Instant::now(),
             bytes_since: None,
         };
-        assert!(pauses.confirm_running(|| {
+        assert!(pause_watch.confirm_running(|| {
             stall();
             false
         }));
-        pauses.note(|| true, 1 << 20);
-        assert!(pauses.may_lack_output());
+        pause_watch.record_read(|| true, 1 << 20);
+        assert!(pause_watch.may_lack_output());
         stall();
-        pauses.note(|| true, 1);
-        assert!(pauses.may_lack_output());
+        pause_watch.record_read(|| true, 1);
+        assert!(pause_watch.may_lack_output());
     }
 }

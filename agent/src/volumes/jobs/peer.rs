@@ -1,5 +1,8 @@
-//! The connection of a move. The sender opens it and names the operation. The receiver takes it only if the
-//! leader has announced that operation from that node.
+//! The connection between the two nodes of a move.
+//!
+//! The sender [opens](connect) it and sends the id of the operation. The receiver accepts it only if the leader has
+//! announced this operation with this sender. Each daemon then passes the bytes between the connection and its volume
+//! process, and does not interpret them.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +32,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 type Receivers = BTreeMap<(UploadId, String), oneshot::Sender<Stream>>;
 
-/// The receivers that wait, by operation and id of the sending node.
+/// The jobs that wait for a sender, by the id of the operation and the id of the sending node.
 #[derive(Clone, Default)]
 pub(crate) struct ExpectedPeers(Arc<Mutex<Receivers>>);
 
@@ -40,6 +43,8 @@ impl std::fmt::Debug for ExpectedPeers {
 }
 
 impl ExpectedPeers {
+    /// Announces that this node will connect for this operation, and returns a future for the connection. The
+    /// announcement takes effect at once, and not when the future is first polled.
     pub(super) fn expect(
         &self,
         id: UploadId,
@@ -60,6 +65,7 @@ impl ExpectedPeers {
         }
     }
 
+    /// Passes an incoming connection to the job that expects it. Any other connection is closed.
     pub(crate) async fn accept(self, node: NodeId, mut connection: Stream) {
         if let Ok(Ok(id)) = timeout(GREETING_TIMEOUT, connection.read_u128()).await
             && let Some(receiver) = self
@@ -78,12 +84,8 @@ pub(super) async fn connect(
     job: &v1::VolumeJob,
 ) -> Result<Stream, String> {
     let connect = async {
-        let mut connection = dial
-            .volume(
-                job.peer_id.parse().map_err(io::Error::other)?,
-                &job.peer_address,
-            )
-            .await?;
+        let peer = job.peer_id.parse().map_err(io::Error::other)?;
+        let mut connection = dial.volume(peer, &job.peer_address).await?;
         connection.write_u128(id.bits()).await?;
         connection.flush().await.map(|()| connection)
     };
@@ -98,35 +100,41 @@ pub(super) async fn carry(connection: &mut Stream, mut process: UnixStream) -> R
     let (from_peer, to_peer) = tokio::io::split(connection);
     let (from_process, to_process) = process.split();
     let has_exited = tokio::select! {
-        Side::Reader = copy(from_peer, to_process) => false,
-        side = copy(from_process, to_peer) => matches!(side, Side::Reader),
+        ClosedSide::Reader = copy(from_peer, to_process) => false,
+        side = copy(from_process, to_peer) => matches!(side, ClosedSide::Reader),
     };
-    has_exited.then_some(()).ok_or_else(|| {
-        "the connection to the other node was lost; check that host, and try again".to_owned()
-    })
+    if !has_exited {
+        return Err(
+            "the connection to the other node was lost; check that host, and try again".to_owned(),
+        );
+    }
+    Ok(())
 }
 
-enum Side {
+enum ClosedSide {
     Reader,
     Writer,
 }
 
-/// Returns the side that has closed or failed.
-async fn copy(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) -> Side {
+/// Copies until one side closes or fails, and returns that side.
+async fn copy(
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+) -> ClosedSide {
     use futures_util::FutureExt;
     let mut buffer = vec![0; BUFFER_BYTES];
     while let Ok(mut filled @ 1..) = reader.read(&mut buffer).await {
-        // TLS yields one record at a time.
+        // TLS returns one record for each read, so more are read to fill the buffer.
         while let Some(Ok(more @ 1..)) = reader.read(&mut buffer[filled..]).now_or_never() {
             filled += more;
         }
         if writer.write_all(&buffer[..filled]).await.is_err() || writer.flush().await.is_err() {
-            return Side::Writer;
+            return ClosedSide::Writer;
         }
-        // Heartbeats share the thread.
+        // A fast copy must not delay the heartbeats, which run on the same thread.
         tokio::task::yield_now().await;
     }
-    Side::Reader
+    ClosedSide::Reader
 }
 
 #[cfg(test)]

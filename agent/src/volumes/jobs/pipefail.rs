@@ -1,5 +1,8 @@
-//! Makes a shell's command fail if any of its parts fails. `dump | gzip` would otherwise succeed
-//! with nothing but a header, and `dump one; dump other` with half of the data.
+//! Rewrites a shell command so that it fails if any of its parts fails.
+//!
+//! [`super::command`] applies [`enable`] to the commands of dumps and verifications. Without it, `dump | gzip` would
+//! succeed with nothing but a header, and `dump first; dump second` with half of the data. Only the line that follows
+//! a shell's `-c` is changed. This module is not a full parser of shell syntax, and it does no IO.
 
 /// Programs that pass the argument after `-c` to a shell.
 const SHELLS: [&str; 7] = ["sh", "ash", "dash", "bash", "zsh", "su", "runuser"];
@@ -10,58 +13,64 @@ fn is_shell(word: &str) -> bool {
         .is_some_and(|name| SHELLS.contains(&name))
 }
 
-/// Where a line has a single `|`.
+/// What the single `|` characters of a line can mean. A `||` does not count.
 #[derive(Debug, Default, PartialEq)]
-struct Bars {
-    /// The shell that runs the line may take it for a pipe.
-    is_open: bool,
+struct PipeCharacters {
+    /// The shell that runs the line may read one of them as a pipe.
+    may_be_pipe: bool,
+    /// One of them is in quotes, so it may be a pipe for an inner shell.
     is_quoted: bool,
 }
 
-fn bars(line: &str) -> Bars {
-    let substitutes = line.contains("$(") || line.contains('`');
+fn find_pipe_characters(line: &str) -> PipeCharacters {
+    let has_substitution = line.contains("$(") || line.contains('`');
     let mut characters = line.chars().peekable();
     let mut quote = None;
-    let mut found = Bars::default();
+    let mut pipes = PipeCharacters::default();
     while let Some(character) = characters.next() {
         match (quote, character) {
             (Some(open), _) if open == character => quote = None,
             (None | Some('"'), '\\') => _ = characters.next(),
             (None, '\'' | '"') => quote = Some(character),
             (_, '|') if characters.next_if_eq(&'|').is_none() => {
-                found.is_open |= quote.is_none() || quote == Some('"') && substitutes;
-                found.is_quoted |= quote.is_some();
+                pipes.may_be_pipe |= quote.is_none() || (quote == Some('"') && has_substitution);
+                pipes.is_quoted |= quote.is_some();
             }
             (_, _) => {}
         }
     }
-    // The quotes were not understood, for example because of a comment.
-    found.is_open |= quote.is_some() && found.is_quoted;
-    found
+    // A quote that is still open was misread, for example because a comment has an apostrophe.
+    pipes.may_be_pipe |= quote.is_some() && pipes.is_quoted;
+    pipes
 }
 
-/// Returns the part of a line that is plain to read, with `_` for each byte that is quoted, escaped or in a comment,
-/// and `;` for each line break that ends a command. A here-document and a quoted substitution end it.
+/// Returns a copy of the line in which only the shell's syntax is visible. Each byte keeps its offset.
+///
+/// Each byte that is quoted, escaped or in a comment becomes `_`, and each line break that ends a command becomes `;`.
+/// The copy ends early at a here-document or at a substitution in quotes, which this function cannot follow.
 fn syntax(line: &str) -> String {
     let mut syntax = String::new();
     let mut quote = None;
     let mut is_escaped = false;
-    for (at, character) in line.char_indices() {
-        let rest = &line[at..];
+    for (offset, character) in line.char_indices() {
+        let rest = &line[offset..];
         let was_quoted = quote.is_some() || is_escaped;
         match (quote, character) {
-            _ if std::mem::take(&mut is_escaped) => {}
+            _ if is_escaped => is_escaped = false,
             (Some(open), _) if open == character => quote = None,
             (None, '<') if rest.starts_with("<<") => break,
             (Some('"'), _) if rest.starts_with("$(") || character == '`' => break,
             (None | Some('"'), '\\') => is_escaped = true,
             (None, '\'' | '"') => quote = Some(character),
-            (None, '#') if at == 0 || syntax.ends_with([' ', ';']) => quote = Some('\n'),
+            // A comment is treated as a quote that a line break closes.
+            (None, '#') if offset == 0 || syntax.ends_with([' ', ';']) => quote = Some('\n'),
             (_, _) => {}
         }
-        let goes_on = syntax.trim_end().ends_with(['&', '|']);
+        let is_continued = syntax.trim_end().ends_with(['&', '|']);
         match character {
-            '\n' if quote.is_none() && !line[..at].ends_with('\\') && !goes_on => syntax.push(';'),
+            '\n' if quote.is_none() && !line[..offset].ends_with('\\') && !is_continued => {
+                syntax.push(';')
+            }
             '\n' | '\t' if quote.is_none() => syntax.push(' '),
             _ if was_quoted || quote.is_some() => {
                 syntax.push_str(&"_".repeat(character.len_utf8()))
@@ -72,8 +81,10 @@ fn syntax(line: &str) -> String {
     syntax
 }
 
-/// Makes the failure of a command before `&&` end the line, which `set -e` does not. A list that is a condition or
-/// handles failures stays as it is. So does a line with a function or with a handler for a group.
+/// Inserts `|| exit` before each `&&`, because `set -e` ignores the failure of a command before `&&`.
+///
+/// A list of commands stays as it is if it looks like a condition or handles failures itself. The whole line stays as
+/// it is if it defines a function, handles the failure of a group, or has `set +e`.
 fn exit_before_and(line: &str) -> String {
     const CONDITIONS: [&str; 12] = [
         "if", "elif", "while", "until", "[", "[[", "test", "!", "command", "grep", "break",
@@ -87,15 +98,17 @@ fn exit_before_and(line: &str) -> String {
     {
         return changed;
     }
+    // The line is changed from its end, so the offsets of the earlier parts stay valid.
     let mut end = syntax.len();
     for list in syntax.rsplit(';') {
         let start = end - list.len();
         let mut words = list.split([' ', '(', ')', '&', '|', '`']);
         let is_handled = list.contains("||") || words.any(|word| CONDITIONS.contains(&word));
-        for (at, _) in list.rmatch_indices("&&").filter(|_| !is_handled) {
-            let is_arithmetic = list[..at].matches("((").count() > list[..at].matches("))").count();
+        for (offset, _) in list.rmatch_indices("&&").filter(|_| !is_handled) {
+            let is_arithmetic =
+                list[..offset].matches("((").count() > list[..offset].matches("))").count();
             if !is_arithmetic {
-                changed.insert_str(start + at, " || exit ");
+                changed.insert_str(start + offset, " || exit ");
             }
         }
         end = start.saturating_sub(1);
@@ -107,14 +120,14 @@ fn exit_before_and(line: &str) -> String {
 fn position_of_line(argv: &[String]) -> Option<usize> {
     let shell = argv.iter().position(|word| is_shell(word))?;
     let takes_user = !argv[shell].ends_with("sh");
-    for at in shell + 1..argv.len() {
-        let word = &argv[at];
+    for index in shell + 1..argv.len() {
+        let word = &argv[index];
         if word.starts_with('-') && !word.starts_with("--") && word.contains('c') {
-            return Some(at + 1);
+            return Some(index + 1);
         }
         // The remaining arguments are those of a script, or of another program.
         let is_script =
-            !takes_user && !word.starts_with(['-', '+']) && !argv[at - 1].ends_with('o');
+            !takes_user && !word.starts_with(['-', '+']) && !argv[index - 1].ends_with('o');
         if word == "--" || is_script {
             break;
         }
@@ -122,23 +135,28 @@ fn position_of_line(argv: &[String]) -> Option<usize> {
     None
 }
 
-/// Returns the command with `pipefail` if it passes a line with a pipe to a shell. Debian 12's `sh`
-/// lacks that option, so bash takes its place there. Without bash, the command fails. A command
-/// that names the option is trusted with its pipes. A list of commands stops at the first failure.
+/// Returns the command with the changes that make it fail if any of its parts fails.
+///
+/// A line with several commands gets `set -e`. A line with a pipe gets `set -o pipefail`, unless the command already
+/// mentions that option. Debian 12's `sh` lacks the option, so the line is then passed to bash, and fails if there is
+/// no bash. A pipe in the line of an inner shell cannot be changed, and is rejected.
 pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
     let mut argv = argv.to_vec();
     let line = position_of_line(&argv);
-    let is_decided = argv.iter().any(|word| word.contains("pipefail"));
+    let mentions_pipefail = argv.iter().any(|word| word.contains("pipefail"));
     let Some(line) = line.and_then(|index| argv.get_mut(index)) else {
         return Ok(argv);
     };
     if line.contains([';', '\n']) {
         *line = format!("set -e; {}", exit_before_and(line));
     }
-    let Bars { is_open, is_quoted } = if is_decided {
-        Bars::default()
+    let PipeCharacters {
+        may_be_pipe,
+        is_quoted,
+    } = if mentions_pipefail {
+        PipeCharacters::default()
     } else {
-        bars(line)
+        find_pipe_characters(line)
     };
     if is_quoted && line.split_whitespace().any(is_shell) {
         return Err(
@@ -148,7 +166,7 @@ pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
                 .to_owned(),
         );
     }
-    if is_open {
+    if may_be_pipe {
         let quoted = line.replace('\'', r"'\''");
         *line = format!(
             "if (set -o pipefail) 2>/dev/null; then set -o pipefail; elif command -v bash \
@@ -177,10 +195,10 @@ mod tests {
             "# it's\na | b",
             r#"a "\"" | b"#,
         ] {
-            assert!(bars(line).is_open, "{line}");
+            assert!(find_pipe_characters(line).may_be_pipe, "{line}");
         }
         for line in ["a || b", "a '|'", r#"psql -c "a|b""#, r"a \| b", "a"] {
-            assert!(!bars(line).is_open, "{line}");
+            assert!(!find_pipe_characters(line).may_be_pipe, "{line}");
         }
     }
 

@@ -1,4 +1,9 @@
-//! One job, from the preparation of its directories to its last status.
+//! Runs one job, from the preparation of its directories to its last status.
+//!
+//! The copying itself happens in a [volume process](crate::volumes::process). This module checks for other writers,
+//! claims the volumes, starts that process, and passes the leader's steps on to it. A job that writes does so only in a
+//! staging directory, which becomes the job's upload after all checks have passed. The staging directories of this
+//! attempt are removed however the job ends.
 
 use std::{
     future::pending,
@@ -24,7 +29,9 @@ use crate::{
     volumes::{
         Volumes, blocking,
         directory::VolumeDirectory,
-        of_disk, options_of,
+        disk_error,
+        freeze::Freeze,
+        options_of,
         process::{VolumeProcess, failed, is_final},
         writers::Purpose,
     },
@@ -37,11 +44,13 @@ struct Job {
     attempt: u32,
     orders: watch::Receiver<v1::VolumeJob>,
     status: watch::Sender<v1::VolumeJobStatus>,
-    /// Stays open after a failure, so the other node does not report a lost connection in place of the cause.
+    /// The connection to the other node of a move. It stays open after a failure, so that node does not report a lost
+    /// connection in place of the cause.
     connection: Option<Stream>,
     process: Option<VolumeProcess>,
 }
 
+/// Runs the job until it has finished or is cancelled. Returns only after the sender of `orders` has been dropped.
 pub(super) async fn run(
     host: JobHost,
     id: UploadId,
@@ -60,15 +69,15 @@ pub(super) async fn run(
         process: None,
     };
     let mut cancelled = async || while orders.changed().await.is_ok() {};
-    let last = tokio::select! {
+    let final_status = tokio::select! {
         result = job.work(spec.clone()) => result.unwrap_or_else(failed),
         () = cancelled() => failed("it was cancelled"),
     };
-    // Whoever sees the result finds no lock of this job in the repository.
+    // The process is stopped before the result is reported, so by then its lock in the repository is gone.
     if let Some(process) = job.process.take() {
         process.stop().await;
     }
-    job.status.send_replace(last);
+    job.status.send_replace(final_status);
     job.host
         .discard(&spec.volumes, move |directory| {
             vec![
@@ -88,6 +97,7 @@ fn with_state(state: State) -> v1::VolumeJobStatus {
 }
 
 impl Job {
+    /// Carries out the job, and returns its final status.
     async fn work(&mut self, mut spec: v1::VolumeJob) -> Result<v1::VolumeJobStatus, String> {
         let action = spec.action();
         let executor = self.host.volumes.executor.clone();
@@ -113,15 +123,18 @@ impl Job {
                 return Err("its muster is too old for this; upgrade it".to_owned());
             }
         };
+        // A job that arrives at a later step has lost the work of its earlier steps.
         if first_step.is_some_and(|step| step != spec.step()) {
             return Err("the daemon has restarted; try again".to_owned());
         }
         let Some(store) = executor.volumes() else {
             // Simulated containers have no data to move.
-            let is_move = matches!(action, Action::Send | Action::Receive);
-            return is_move.then(|| with_state(State::Done)).ok_or_else(|| {
-                "containers are simulated and have no data; choose another node".to_owned()
-            });
+            if matches!(action, Action::Send | Action::Receive) {
+                return Ok(with_state(State::Done));
+            }
+            return Err(
+                "containers are simulated and have no data; choose another node".to_owned(),
+            );
         };
         let writes = matches!(action, Action::Receive | Action::Restore | Action::Verify);
         // Stopping or freezing the tasks does not affect other writers.
@@ -129,6 +142,7 @@ impl Job {
             check_writers(&self.host.volumes, &spec).await?;
         }
         let directories = self.prepare(store, &mut spec, writes).await?;
+        // An earlier run of this job may already have completed the copy.
         if writes
             && action != Action::Verify
             && directories
@@ -144,28 +158,20 @@ impl Job {
         } else if action == Action::Send {
             self.connection = Some(peer::connect(&*self.host.dial, self.id, &spec).await?);
         }
-        let last = self.supervise(&spec, &directories).await?;
+        let final_status = self.supervise(&spec, &directories).await?;
         if matches!(action, Action::Send | Action::Receive | Action::Restore)
-            && last.state() == State::Done
+            && final_status.state() == State::Done
         {
             check_writers(&self.host.volumes, &spec).await?;
         }
-        if writes && last.state() == State::Done {
-            let id = self.id;
-            let attempt = self.attempt;
-            for (name, directory) in spec.volumes.iter().zip(&directories) {
-                let checked = self.host.volumes.check_swap(
-                    name,
-                    directory,
-                    Some(directory.staging(id, attempt)),
-                );
-                checked.await.map_err(|error| error.to_string())?;
-            }
-            on_disk(move || {
-                directories
-                    .iter()
-                    .try_for_each(|directory| directory.complete(id, attempt))
-            })
+        if writes && final_status.state() == State::Done {
+            complete_copies(
+                &self.host.volumes,
+                &spec.volumes,
+                directories,
+                self.id,
+                self.attempt,
+            )
             .await?;
             if action == Action::Verify {
                 self.host
@@ -173,10 +179,14 @@ impl Job {
                     .await?;
             }
         }
-        Ok(last)
+        Ok(final_status)
     }
 
-    /// Checks or creates the volumes, and adds their paths to the spec.
+    /// Prepares this node for the job, and returns the directories of its volumes. `writes` is true if the job writes
+    /// new data for them.
+    ///
+    /// It fetches the images of the tasks that are moving here, carries out the claims, and creates the staging
+    /// directories. The paths of the data and of those directories are added to `spec`.
     async fn prepare(
         &mut self,
         store: &dyn VolumeStore,
@@ -205,12 +215,12 @@ impl Job {
                 .await
                 .map_err(|error| error.to_string())?;
         }
-        let stages =
+        let needs_staging =
             writes || matches!(spec.action(), Action::BackUpFrozen | Action::BackUpStopped);
         let mut directories = Vec::new();
         let id = self.id;
         let attempt = self.attempt;
-        let string = |path: PathBuf| path.to_string_lossy().into_owned();
+        let to_string = |path: PathBuf| path.to_string_lossy().into_owned();
         for name in &spec.volumes {
             let claiming = volumes.claiming.lock().await;
             let options = tasks
@@ -230,25 +240,28 @@ impl Job {
                          `muster volume inspect --pretty {name}`"
                     )
                 })?;
-            spec.data_paths.push(string(directory.data().to_owned()));
-            if stages {
+            spec.data_paths.push(to_string(directory.data().to_owned()));
+            if needs_staging {
                 let staging = if writes {
                     directory.staging(id, attempt)
                 } else {
                     directory.scratch(id, attempt)
                 };
-                let own = directory.clone();
-                spec.staging_paths.push(string(staging.clone()));
+                let directory = directory.clone();
+                spec.staging_paths.push(to_string(staging.clone()));
                 on_disk(move || std::fs::create_dir(staging)).await?;
                 drop(claiming);
-                on_disk(move || own.remove_other_attempts(id, attempt)).await?;
+                on_disk(move || directory.remove_other_attempts(id, attempt)).await?;
             }
             directories.push(directory);
         }
         Ok(directories)
     }
 
-    /// Runs the process, feeds it, and releases it when its time has come.
+    /// Runs the volume process until it reports a final status, which is returned.
+    ///
+    /// Meanwhile it passes on the bulk data of a move or a dump. It also releases the process, which allows its last
+    /// pass: when the leader orders the final copy, when the containers can be frozen, or when the input is complete.
     async fn supervise(
         &mut self,
         spec: &v1::VolumeJob,
@@ -257,14 +270,6 @@ impl Job {
         let host = &self.host;
         let action = spec.action();
         let mut orders = self.orders.clone();
-        let containers = || -> Vec<ContainerId> {
-            self.orders
-                .borrow()
-                .task_ids
-                .iter()
-                .filter_map(|task| host.volumes.containers.get(task.parse().ok()?))
-                .collect()
-        };
         let (process, data) = VolumeProcess::start(spec).await?;
         let process = self.process.insert(process);
         let executor = &*host.volumes.executor;
@@ -272,7 +277,7 @@ impl Job {
             Some(connection) => peer::carry(connection, data).boxed(),
             None if action == Action::BackUpInput => command::feed(
                 executor,
-                containers().into_iter().next(),
+                task_containers(host, &self.orders).into_iter().next(),
                 &spec.command,
                 data,
             )
@@ -296,15 +301,15 @@ impl Job {
                         return Ok(status);
                     }
                     if status.state() == State::Ready && action == Action::BackUpFrozen && !is_released {
-                        check_writers(&host.volumes, spec).await?;
-                        let prepared = host.volumes.freezes.prepare(executor, containers(), &host.agent_dir).await;
-                        let prepared = prepared.map_err(|error| format!(
-                            "a container cannot be frozen ({error}); use the method stop or command"
-                        ))?;
-                        process.release(freeze.insert(prepared).freezers.clone()).await;
+                        let prepared = prepare_freeze(host, spec, &self.orders).await?;
+                        let freezers = prepared.freezers.clone();
+                        freeze = Some(prepared);
+                        process.release(freezers).await;
                         is_released = true;
                     }
-                    freeze.take_if(|_| status.state() == State::Copied);
+                    if status.state() == State::Copied {
+                        drop(freeze.take());
+                    }
                     self.status.send_replace(status);
                 }
                 fed = &mut feed, if !is_fed => {
@@ -323,9 +328,8 @@ impl Job {
                     process.release(Vec::new()).await;
                     is_released = true;
                 }
-                // A leader of an earlier version may have taken over.
                 true = permissions
-                    .wait_for(|order| order.may_remove || !order.needs_permission)
+                    .wait_for(|order| order.may_remove)
                     .map(|order| order.is_ok()), if !is_permitted => {
                     process.permit_removal().await;
                     is_permitted = true;
@@ -335,7 +339,57 @@ impl Job {
     }
 }
 
-/// A volume must be able to leave a disk that is full or read-only.
+/// Returns the containers of the tasks that the leader's latest order names.
+fn task_containers(host: &JobHost, orders: &watch::Receiver<v1::VolumeJob>) -> Vec<ContainerId> {
+    let order = orders.borrow();
+    let tasks = order.task_ids.iter().filter_map(|task| task.parse().ok());
+    tasks
+        .filter_map(|task| host.volumes.containers.get(task))
+        .collect()
+}
+
+/// Checks for other writers again, and prepares to freeze the job's tasks for the last pass of a backup.
+async fn prepare_freeze(
+    host: &JobHost,
+    spec: &v1::VolumeJob,
+    orders: &watch::Receiver<v1::VolumeJob>,
+) -> Result<Freeze, String> {
+    check_writers(&host.volumes, spec).await?;
+    let executor = &*host.volumes.executor;
+    let containers = task_containers(host, orders);
+    let freeze = host
+        .volumes
+        .freezes
+        .prepare(executor, containers, &host.agent_dir)
+        .await;
+    freeze.map_err(|error| {
+        format!("a container cannot be frozen ({error}); use the method stop or command")
+    })
+}
+
+/// Checks that the staged copies can replace the data of all volumes, and then turns them into the job's uploads.
+async fn complete_copies(
+    volumes: &Volumes,
+    names: &[String],
+    directories: Vec<VolumeDirectory>,
+    id: UploadId,
+    attempt: u32,
+) -> Result<(), String> {
+    for (name, directory) in names.iter().zip(&directories) {
+        let copy = directory.staging(id, attempt);
+        let checked = volumes.check_swap(name, directory, Some(copy)).await;
+        checked.map_err(|error| error.to_string())?;
+    }
+    on_disk(move || {
+        directories
+            .iter()
+            .try_for_each(|directory| directory.complete(id, attempt))
+    })
+    .await
+}
+
+/// Records in the markers that the last pass of a move begins. A failure is only logged, because a volume must be able
+/// to leave a disk that is full or read-only.
 async fn record_last_pass(volumes: &Volumes, sources: Vec<VolumeDirectory>) {
     let _claiming = volumes.claiming.lock().await;
     for source in sources {
@@ -345,21 +399,23 @@ async fn record_last_pass(volumes: &Volumes, sources: Vec<VolumeDirectory>) {
     }
 }
 
+/// Fails if something other than a task of this node writes to a volume of the job.
 async fn check_writers(volumes: &Volumes, spec: &v1::VolumeJob) -> Result<(), String> {
     let with_storage = |name: &String| {
         let storage = spec.storages.get(name).cloned().map(Into::into);
         (name.clone(), storage)
     };
-    let all: Vec<_> = spec.volumes.iter().map(with_storage).collect();
+    let job_volumes: Vec<_> = spec.volumes.iter().map(with_storage).collect();
     let purpose = match spec.action() {
         Action::BackUpFrozen | Action::BackUpStopped => Purpose::Backup,
         _ => Purpose::Replacement,
     };
-    let checked = volumes.check_writers(&all, purpose).await;
+    let checked = volumes.check_writers(&job_volumes, purpose).await;
     checked.map_err(|error| error.to_string())
 }
 
-/// Fails if this host lacks a path that the task mounts.
+/// Fails if this host lacks a path that a moving task mounts. Paths that the job moves here, that the engine creates,
+/// or that the daemon cannot check are skipped.
 fn check_bind_sources(
     store: &dyn VolumeStore,
     task: &Assignment,
@@ -389,11 +445,12 @@ fn check_bind_sources(
     Ok(())
 }
 
+/// Runs blocking work on files, and adds the next step to its error.
 async fn on_disk(
     work: impl FnOnce() -> std::io::Result<()> + Send + 'static,
 ) -> Result<(), String> {
     blocking(work)
         .await
-        .and_then(|result| result.map_err(|error| of_disk(&error)))
+        .and_then(|result| result.map_err(|error| disk_error(&error)))
         .map_err(|error| error.to_string())
 }

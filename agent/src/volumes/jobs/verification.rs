@@ -1,4 +1,8 @@
-//! The steps of a verification after its restore. The managers start its task, and this job owns its scratch volumes.
+//! The steps of a verification that follow its restore.
+//!
+//! A verification restores a backup into scratch volumes, and the managers start a task with them. This module claims
+//! the restored data, runs the user's command in that task, and removes the scratch volumes afterwards. It never
+//! touches the volumes that the backup was made of.
 
 use std::time::Duration;
 
@@ -22,26 +26,31 @@ const STABLE_AFTER: Duration = Duration::from_secs(3);
 const REMOVAL_MAX: Duration = Duration::from_mins(10);
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Returns the id of the job that a scratch volume belongs to, or `None` for any other volume.
+fn job_of_scratch_volume(name: &str) -> Option<UploadId> {
+    let (id, _) = name.strip_prefix("muster-verify-")?.split_once('-')?;
+    id.parse().ok()
+}
+
 impl VolumeJobs {
-    /// Removes the scratch volumes that no job has, as after a restore of the cluster's state.
-    pub(in crate::volumes) fn remove_stale_scratch(&self, found: &[v1::NodeVolume]) {
+    /// Removes the scratch volumes whose job does not run. Such volumes are left after a restore of the cluster's
+    /// state, for example.
+    pub(in crate::volumes) fn remove_stale_scratch(&self, volumes: &[v1::NodeVolume]) {
         let running = self.running.locked();
-        let is_stale = |name: &&String| {
-            let id = name
-                .strip_prefix("muster-verify-")
-                .and_then(|rest| rest.split_once('-')?.0.parse().ok());
-            id.is_some_and(|id: UploadId| !running.contains_key(&id))
-        };
-        for name in found.iter().map(|volume| &volume.name).filter(is_stale) {
+        for v1::NodeVolume { name, .. } in volumes {
+            if job_of_scratch_volume(name).is_none_or(|id| running.contains_key(&id)) {
+                continue;
+            }
             let executor = self.host.volumes.executor.clone();
             let name = name.clone();
-            // The next survey tries again.
+            // After a failure, the next survey tries again.
             tokio::spawn(async move { executor.volumes()?.remove(&name).await.ok() });
         }
     }
 }
 
 impl JobHost {
+    /// Puts the restored data in place, follows the leader through the check, and removes the scratch volumes.
     pub(super) async fn verify(
         &self,
         id: UploadId,
@@ -81,14 +90,8 @@ impl JobHost {
             status
                 .send_modify(|status| status.file_paths.push(file.to_string_lossy().into_owned()));
         }
-        let mut proceed = async |state: State, step: Step| {
-            status.send_modify(|status| status.set_state(state));
-            let order = orders.wait_for(|order| order.step() == step).await;
-            order
-                .map(|order| order.clone())
-                .map_err(|_closed| "it was cancelled".to_owned())
-        };
-        let order = proceed(State::Ready, Step::Check).await?;
+        status.send_modify(|status| status.set_state(State::Ready));
+        let order = wait_for_step(orders, Step::Check).await?;
         // The managers fail the verification if the task exits meanwhile.
         sleep(STABLE_AFTER).await;
         if !order.command.is_empty() {
@@ -97,16 +100,15 @@ impl JobHost {
             let container = container.ok_or("its task has stopped; try again")?;
             check(&*self.volumes.executor, &container, &order.command).await?;
         }
-        proceed(State::Copied, Step::Clean).await?;
+        status.send_modify(|status| status.set_state(State::Copied));
+        wait_for_step(orders, Step::Clean).await?;
         self.remove_scratch(&names).await
     }
 
-    /// The engine keeps a volume until the task's container is removed.
+    /// Removes the scratch volumes. It retries, because the engine keeps a volume until its container is removed.
     pub(super) async fn remove_scratch(&self, names: &[String]) -> Result<(), String> {
-        let (deadline, Some(store)) = (
-            Instant::now() + REMOVAL_MAX,
-            self.volumes.executor.volumes(),
-        ) else {
+        let deadline = Instant::now() + REMOVAL_MAX;
+        let Some(store) = self.volumes.executor.volumes() else {
             return Ok(());
         };
         for name in names {
@@ -120,5 +122,16 @@ impl JobHost {
             }
         }
         Ok(())
+    }
+}
+
+/// Waits until the leader orders this step, and returns that order.
+async fn wait_for_step(
+    orders: &mut watch::Receiver<v1::VolumeJob>,
+    step: Step,
+) -> Result<v1::VolumeJob, String> {
+    match orders.wait_for(|order| order.step() == step).await {
+        Ok(order) => Ok(order.clone()),
+        Err(_closed) => Err("it was cancelled".to_owned()),
     }
 }
