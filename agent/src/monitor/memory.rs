@@ -80,7 +80,7 @@ impl HostMonitor {
             if let Some(used) = cgroups.memory.unreclaimable() {
                 let peak = peaks.entry(task.service_id).or_default();
                 *peak = used.max(*peak);
-                total = total + used;
+                total += used;
             }
             if let Some(parent) = cgroups.parent {
                 let sum = parents.entry(parent).or_default();

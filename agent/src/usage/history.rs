@@ -112,7 +112,7 @@ impl UsageRecorder {
             }
             series.retain(|_, one| one.expire(at));
             before = after;
-            read_at = read_at + elapsed;
+            read_at += elapsed;
         }
     }
 
@@ -196,13 +196,16 @@ impl NodeUsage for UsageRecorder {
         let disk_share = host::disk_share(&self.agent.dir);
         let series = self.series.locked();
         let now = now();
-        let mut history = v1::UsageHistory::default();
-        history.points = usage::sum(
+        let points = usage::sum(
             request
                 .series()
                 .filter_map(|key| series.get(&key))
                 .flat_map(|one| settled(one, request.is_day, now)),
         );
+        let mut history = v1::UsageHistory {
+            points,
+            ..v1::UsageHistory::default()
+        };
         let newest = series
             .get(&None)
             .and_then(|host| settled(host, false, now).next_back())
