@@ -19,7 +19,7 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
-use muster_types::{id::RequestId, stacks::Stack, version::Version};
+use muster_types::{id::RequestId, stack::Stack, version::Version};
 use tonic::{Request, Response, Status};
 
 use super::{

@@ -16,7 +16,7 @@ use muster_types::{
     id::{FileId, TaskId},
     network::NetworkSpec,
     service::{STACK_LABEL, Service},
-    stacks::{OnFailure, ReleaseFile, ReleaseService, RevisionStatus, Stack, StackRevision},
+    stack::{OnFailure, ReleaseFile, ReleaseService, RevisionStatus, Stack, StackRevision},
     task::Task,
     task_state::TaskState,
 };
