@@ -1,4 +1,13 @@
-//! Loads a project: its files with everything that they include and extend, merged into one tree.
+//! Loads a project: its Compose files, with everything that they include and extend, merged into one YAML tree.
+//!
+//! All commands that read Compose files begin with [`Project::load`]. `discovery` finds the files, and `source` reads
+//! each of them, replaces its variables, and writes its keys in their long form. The files are then merged in order,
+//! and `include` and `extends` are resolved. At last, the services of inactive profiles are set aside, and
+//! `environment` reads the env files of the others.
+//!
+//! Loading never fails. Every mistake becomes a finding, and the project has whatever could be read. All access to
+//! files and variables goes through [`ProjectInputs`]. The number and the size of the files are limited, and cycles
+//! among them are reported, so loading ends for any input.
 
 mod discovery;
 mod empty;
@@ -34,7 +43,8 @@ const BYTES_MAX: u64 = 8 << 20;
 
 const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 
-/// Place of the files that the command line names. They start at the caller's directory.
+/// The location that stands for the command line. A relative path with this location starts at the caller's directory,
+/// and not at the project's.
 const COMMAND_LINE: Location = Location {
     file: u16::MAX,
     line: 0,
@@ -57,7 +67,7 @@ pub struct LoadRequest {
     pub dialect: Dialect,
     /// Later files are merged over earlier ones. `-` is the standard input. Without any, they are searched for.
     pub files: Vec<PathBuf>,
-    /// They take the place of `.env` in the project's directory.
+    /// Files with variables, which are read instead of `.env` in the project's directory.
     pub env_files: Vec<PathBuf>,
     /// Profiles in addition to those of the variable `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
@@ -74,7 +84,7 @@ pub struct Project {
     pub dialect: Dialect,
     /// The project's directory.
     pub origin: FileContext,
-    /// The name by Compose's rules. It is empty if they leave nothing of it.
+    /// The project's name by the rules of Docker Compose. It is empty if the directory's name has no allowed character.
     pub compose_name: String,
     /// The included projects with a name. It is empty unless this project has its name from its directory.
     pub named_includes: Vec<NamedInclude>,
@@ -104,13 +114,17 @@ impl ContentVariables {
 
     /// Adds the variables that the secrets and configs of a project name.
     fn add(&mut self, root: &Node, variables: &Variables<'_>) {
-        for top in ["secrets", "configs"] {
-            let entries = root.get(top).and_then(Node::as_map).into_iter().flatten();
+        for section in ["secrets", "configs"] {
+            let entries = root
+                .get(section)
+                .and_then(Node::as_map)
+                .into_iter()
+                .flatten();
             for (name, node) in entries {
                 if let Some(variable) = node.text_of("environment")
                     && let Some(value) = variables.get(variable)
                 {
-                    let key = (format!("{top}.{name}"), variable.to_owned());
+                    let key = (format!("{section}.{name}"), variable.to_owned());
                     self.0.insert(key, value);
                 }
             }
@@ -118,19 +132,23 @@ impl ContentVariables {
     }
 }
 
+/// The state of loading one project, including the projects that it includes. The submodules add its methods.
 struct ProjectLoader<'a> {
-    outside: &'a dyn ProjectInputs,
+    inputs: &'a dyn ProjectInputs,
     dialect: Dialect,
     findings: &'a mut Findings,
+    /// Limits how large anchors, variables and `extends` can make the tree.
     budget: SizeBudget,
+    /// What remains of [`FILES_MAX`].
     files_left: usize,
+    /// What remains of [`BYTES_MAX`].
     bytes_left: u64,
     home: Option<PathBuf>,
-    values: ContentVariables,
-    included: environment::IncludedVariables<'a>,
+    content_variables: ContentVariables,
+    included_variables: environment::IncludedVariables<'a>,
     included_settings: include::IncludedSettings,
-    /// Files that are being included or extended, to find cycles.
-    open: Vec<PathBuf>,
+    /// The chain of files that are being included or extended, from the outermost one. It shows cycles.
+    open_files: Vec<PathBuf>,
 }
 
 /// A set of files with the directory and the variables that they share.
@@ -143,78 +161,95 @@ impl Project {
     /// Loads everything. Mistakes are in `findings`, and the project has what could be read.
     pub fn load(
         request: &LoadRequest,
-        outside: &dyn ProjectInputs,
+        inputs: &dyn ProjectInputs,
         findings: &mut Findings,
     ) -> Self {
-        let project = Self::load_as(request, None, outside, findings);
+        let project = Self::load_as(request, None, inputs, findings);
+        // The standard input cannot be read a second time.
         let is_repeatable = request.files.iter().all(|path| path.as_os_str() != "-");
         if request.dialect == Dialect::Swarm || project.name().is_none() || !is_repeatable {
             return project;
         }
-        // The name in the files is also the value of one of their variables.
+        // The files can use their own `name` as the variable `COMPOSE_PROJECT_NAME`. It is known only now, so they are
+        // loaded again.
         *findings = Findings::default();
-        Self::load_as(request, Some(&project.compose_name), outside, findings)
+        Self::load_as(request, Some(&project.compose_name), inputs, findings)
     }
 
+    /// Loads the project once. `name` is the default of `COMPOSE_PROJECT_NAME`, in place of the directory's name.
     fn load_as(
         request: &LoadRequest,
         name: Option<&str>,
-        outside: &dyn ProjectInputs,
+        inputs: &dyn ProjectInputs,
         findings: &mut Findings,
     ) -> Self {
         let mut loader = ProjectLoader {
-            outside,
+            inputs,
             dialect: request.dialect,
             findings,
             budget: SizeBudget::default(),
             files_left: FILES_MAX,
             bytes_left: BYTES_MAX,
-            home: outside.variable("HOME").map(PathBuf::from),
-            values: ContentVariables::default(),
-            included: environment::IncludedVariables::default(),
+            home: inputs.variable("HOME").map(PathBuf::from),
+            content_variables: ContentVariables::default(),
+            included_variables: environment::IncludedVariables::default(),
             included_settings: include::IncludedSettings::default(),
-            open: Vec::new(),
+            open_files: Vec::new(),
         };
-        let here = outside.dir().unwrap_or_else(|_| PathBuf::from("/"));
-        loader.findings.begin_in(&here);
-        let (files, mut scope) = loader.discover(request, &here);
-        let origin = loader.origin(&loader.origin(&scope.dir, false).path("."), false);
-        let chosen = request
+        let working_dir = inputs.dir().unwrap_or_else(|_| PathBuf::from("/"));
+        loader.findings.begin_in(&working_dir);
+        let (files, mut scope) = loader.discover(request, &working_dir);
+        // This resolves `.` and `..` in the project's directory.
+        let project_dir = loader.origin(&scope.dir, false).path(".");
+        let origin = loader.origin(&project_dir, false);
+        let chosen_name = request
             .name
             .clone()
             .or_else(|| scope.variables.get(NAME_VARIABLE));
-        let of_dir = origin.dir.file_name().unwrap_or_default().to_string_lossy();
-        let of_dir = match request.dialect {
-            Dialect::Swarm => of_dir.to_lowercase(),
-            Dialect::Compose => discovery::normalized(&of_dir),
+        let dir_name = origin.dir.file_name().unwrap_or_default().to_string_lossy();
+        let default_name = match request.dialect {
+            Dialect::Swarm => dir_name.to_lowercase(),
+            Dialect::Compose => discovery::normalized(&dir_name),
         };
-        scope.variables.add(NAME_VARIABLE, name.unwrap_or(&of_dir));
+        scope
+            .variables
+            .add(NAME_VARIABLE, name.unwrap_or(&default_name));
+
         let files: Vec<_> = files.into_iter().map(|path| (path, COMMAND_LINE)).collect();
-        let mut root = loader.files(&files, &scope);
+        let mut root = loader.load_files(&files, &scope);
         merge::settle(&mut root);
         empty::remove(&mut root);
         loader.included_settings.check(&root, loader.findings);
+
+        // The secrets of builds are collected before the inactive services leave the tree, and the mounted ones after.
         let mut build_only = crate::build::secret_keys(&root, Some("build"));
-        let profiles = profiles(request, &scope.variables);
+        let profiles = active_profiles(request, &scope.variables);
         if request.dialect == Dialect::Compose {
             check_profiles(&root, &request.profiles, loader.findings);
         }
-        let inactive = leave_out(&mut root, &profiles);
-        let mounted = crate::build::secret_keys(&root, None);
-        build_only.retain(|key| !mounted.contains(key));
-        let included = &loader.included;
-        let mut files =
-            environment::EnvFileReader::new(outside, &scope.variables, included, loader.findings);
-        services(&mut root).for_each(|service| files.fill(service));
-        loader.values.add(&root, &scope.variables);
-        let written = root.text_of("name").map(discovery::normalized);
-        let declared_name = chosen
+        let inactive = remove_inactive_services(&mut root, &profiles);
+        let mounted_secrets = crate::build::secret_keys(&root, None);
+        build_only.retain(|key| !mounted_secrets.contains(key));
+
+        let mut env_file_reader = environment::EnvFileReader::new(
+            inputs,
+            &scope.variables,
+            &loader.included_variables,
+            loader.findings,
+        );
+        for service in services(&mut root) {
+            env_file_reader.fill(service);
+        }
+        loader.content_variables.add(&root, &scope.variables);
+
+        let name_in_files = root.text_of("name").map(discovery::normalized);
+        let declared_name = [chosen_name, name_in_files]
             .into_iter()
-            .chain(written)
+            .flatten()
             .find(|name| !name.is_empty());
         let (compose_name, named_includes) = match declared_name {
             Some(name) => (name, Vec::new()),
-            None => (of_dir, loader.included_settings.named),
+            None => (default_name, loader.included_settings.named),
         };
         Self {
             compose_name,
@@ -223,7 +258,7 @@ impl Project {
             inactive,
             dialect: request.dialect,
             origin,
-            values: loader.values,
+            values: loader.content_variables,
             build_only,
         }
     }
@@ -240,12 +275,14 @@ impl Project {
     }
 }
 
+/// Returns the top-level mapping `services`.
+fn services_map(root: &mut Node) -> Option<&mut Map> {
+    root.as_map_mut()?.get_mut("services")?.as_map_mut()
+}
+
+/// Returns the keys and values of each service.
 fn services(root: &mut Node) -> impl Iterator<Item = &mut Map> {
-    let services = root
-        .as_map_mut()
-        .and_then(|root| root.get_mut("services"))
-        .and_then(Node::as_map_mut);
-    services
+    services_map(root)
         .into_iter()
         .flat_map(Map::values_mut)
         .filter_map(Node::as_map_mut)
@@ -255,118 +292,125 @@ fn is_true(text: Option<String>) -> bool {
     text.is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "1" | "true" | "yes"))
 }
 
-fn profiles(request: &LoadRequest, variables: &Variables<'_>) -> Vec<String> {
+/// Returns the profiles of the command line, followed by those of `COMPOSE_PROFILES`.
+fn active_profiles(request: &LoadRequest, variables: &Variables<'_>) -> Vec<String> {
     let from_variable = variables.get("COMPOSE_PROFILES").unwrap_or_default();
-    let split = from_variable.split(',').map(|name| name.trim().to_owned());
-    request
-        .profiles
-        .iter()
-        .cloned()
-        .chain(split)
-        .filter(|name| !name.is_empty())
-        .collect()
+    let mut profiles = request.profiles.clone();
+    profiles.extend(from_variable.split(',').map(|name| name.trim().to_owned()));
+    profiles.retain(|name| !name.is_empty());
+    profiles
 }
 
-/// Warns of a profile that starts nothing.
+/// Warns of each chosen profile that no service has.
 fn check_profiles(root: &Node, chosen: &[String], findings: &mut Findings) {
     let services = root
         .get("services")
         .and_then(Node::as_map)
         .into_iter()
         .flat_map(Map::values);
-    let lists = services.filter_map(|service| service.get("profiles")?.as_list());
-    let known: BTreeSet<_> = lists.flatten().filter_map(Node::as_text).collect();
+    let profile_lists = services.filter_map(|service| service.get("profiles")?.as_list());
+    let defined_profiles: BTreeSet<_> = profile_lists.flatten().filter_map(Node::as_text).collect();
     for name in chosen {
-        if name == "*" || name.is_empty() || known.contains(name.as_str()) || findings.has_errors()
+        if name == "*"
+            || name.is_empty()
+            || defined_profiles.contains(name.as_str())
+            || findings.has_errors()
         {
             continue;
         }
-        let next = nearest(name, known.iter().copied())
-            .map_or("check its name".to_owned(), |near| {
-                format!("did you mean {}?", QuotedInput(near))
-            });
+        let next_step = match nearest(name, defined_profiles.iter().copied()) {
+            Some(similar) => format!("did you mean {}?", QuotedInput(similar)),
+            None => "check its name".to_owned(),
+        };
         findings.warning(
             COMMAND_LINE,
             "",
-            format!("no service has the profile {}; {next}", QuotedInput(name)),
+            format!(
+                "no service has the profile {}; {next_step}",
+                QuotedInput(name)
+            ),
         );
     }
 }
 
-/// Removes services that belong to other profiles, and returns them.
-fn leave_out(root: &mut Node, profiles: &[String]) -> Map {
+/// Removes the services that belong only to other profiles, and returns them.
+fn remove_inactive_services(root: &mut Node, profiles: &[String]) -> Map {
     let mut inactive = Map::new();
-    let Some(services) = root
-        .as_map_mut()
-        .and_then(|root| root.get_mut("services"))
-        .and_then(Node::as_map_mut)
-    else {
+    let Some(services) = services_map(root) else {
         return inactive;
     };
     services.retain(|name, service| {
-        let wanted = match service.get("profiles").map(|node| &node.value) {
-            Some(Value::List(list)) if !list.is_empty() => {
-                list.iter().filter_map(Node::as_text).any(|profile| {
-                    profiles
-                        .iter()
-                        .any(|active| active == profile || active == "*")
-                })
-            }
-            _ => true,
-        };
-        if !wanted {
+        let is_active = is_active(service, profiles);
+        if !is_active {
             inactive.insert(name.clone(), service.clone());
         }
-        wanted
+        is_active
     });
     inactive
 }
 
-impl<'a> ProjectLoader<'a> {
-    fn dotenv(&mut self, dir: &Path, variables: &mut Variables<'a>) {
-        let path = dir.join(".env");
-        // Python projects have a directory of this name. A file that is unreadable may choose the name of the stack.
-        let is_absent = |error: std::io::Error| {
-            self.dialect == Dialect::Swarm
-                || matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory)
-        };
-        if !self.outside.read(&path, 1).is_err_and(is_absent) {
-            variables.add_files([path.as_path()], COMMAND_LINE, self.findings);
+/// Returns whether the service has no profiles, or one of the active ones. `*` activates all profiles.
+fn is_active(service: &Node, active_profiles: &[String]) -> bool {
+    match service.get("profiles").map(|node| &node.value) {
+        Some(Value::List(list)) if !list.is_empty() => {
+            let mut profiles = list.iter().filter_map(Node::as_text);
+            profiles.any(|profile| {
+                active_profiles
+                    .iter()
+                    .any(|active| active == profile || active == "*")
+            })
         }
+        _ => true,
+    }
+}
+
+impl<'a> ProjectLoader<'a> {
+    /// Adds the variables of the file `.env` in a directory, if there is one.
+    fn read_dotenv(&mut self, dir: &Path, variables: &mut Variables<'a>) {
+        let path = dir.join(".env");
+        if let Err(error) = self.inputs.read(&path, 1) {
+            // Python projects have a directory of this name.
+            let is_absent = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory);
+            // In the dialect of Compose, the file may choose the name of the stack. So any other error is reported.
+            if is_absent || self.dialect == Dialect::Swarm {
+                return;
+            }
+        }
+        variables.add_files([path.as_path()], COMMAND_LINE, self.findings);
     }
 
     /// Reads files, merges them in order over what they include, and resolves `extends`.
-    fn files(&mut self, files: &[(PathBuf, Location)], scope: &ProjectScope<'a>) -> Node {
+    fn load_files(&mut self, files: &[(PathBuf, Location)], scope: &ProjectScope<'a>) -> Node {
         let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
         for (path, location) in files {
-            for document in self.source(path, *location, scope) {
+            for document in self.read_documents(path, *location, scope) {
                 merged = merge(merged, document, MergeContext::Root);
             }
         }
         let includes = merged.as_map_mut().and_then(|root| root.remove("include"));
         if let Some(includes) = includes {
             let mut included = Node::new(Location::default(), Value::Map(Map::new()));
-            for part in self.include(includes, scope) {
-                included = merge(included, part, MergeContext::Root);
+            for included_root in self.include(includes, scope) {
+                included = merge(included, included_root, MergeContext::Root);
             }
             merged = merge(included, merged, MergeContext::Root);
         }
-        let here = self.outside.dir().unwrap_or_default();
+        let working_dir = self.inputs.dir().unwrap_or_default();
         let dir = if files.iter().any(|(_, location)| *location == COMMAND_LINE) {
-            &here
+            &working_dir
         } else {
             &scope.dir
         };
         let origin = self.origin(dir, false);
-        let own: Vec<PathBuf> = files
+        let absolute_paths: Vec<PathBuf> = files
             .iter()
             .map(|(path, _)| origin.path(&path.to_string_lossy()))
             .collect();
-        self.extend(&mut merged, scope, &own);
+        self.resolve_extends(&mut merged, scope, &absolute_paths);
         merged
     }
 
-    /// Does the work for a file, unless the file is already being read.
+    /// Runs `work` while the file counts as open. If it is open already, reports the cycle and returns `None`.
     fn enter<T>(
         &mut self,
         path: &Path,
@@ -376,8 +420,12 @@ impl<'a> ProjectLoader<'a> {
         let path = self
             .origin(Path::new("/"), false)
             .path(&path.to_string_lossy());
-        if let Some(first) = self.open.iter().position(|open| *open == path) {
-            let chain = self.open[first..].iter().chain([&path]);
+        if let Some(cycle_start) = self
+            .open_files
+            .iter()
+            .position(|open_file| *open_file == path)
+        {
+            let chain = self.open_files[cycle_start..].iter().chain([&path]);
             let chain: Vec<String> = chain.map(|path| self.findings.name(path)).collect();
             let text = format!(
                 "the files include each other: {}; remove one of the steps",
@@ -386,12 +434,13 @@ impl<'a> ProjectLoader<'a> {
             self.findings.error(at, "", text);
             return None;
         }
-        self.open.push(path);
-        let done = work(self);
-        self.open.pop();
-        Some(done)
+        self.open_files.push(path);
+        let result = work(self);
+        self.open_files.pop();
+        Some(result)
     }
 
+    /// Returns the context that resolves the paths of a file in `dir`.
     fn origin(&self, dir: &Path, is_versioned: bool) -> FileContext {
         FileContext {
             dir: dir.to_path_buf(),

@@ -1,4 +1,8 @@
-//! A stack as values: the specs of its objects, and everything else that a deployment needs.
+//! A stack as plain values: the specs of its objects, and everything else that a deployment needs.
+//!
+//! [`Project::stack`](crate::Project::stack) builds it from the Compose files, and the commands send it to the
+//! managers. An object has two names here. Its *key* is the name in the Compose file, such as `web`, and the maps use
+//! that. Its spec has the name in the cluster, such as `shop_web`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,22 +38,23 @@ pub struct Stack {
     pub context: Option<String>,
     /// The secrets that builds use, by their keys. Those whose variable is not set are missing.
     pub build_secrets: BTreeMap<String, ContentSource>,
-    /// Only the dialect of Compose has any.
+    /// The bind mounts of the project's own files. It is empty in the dialect of Swarm.
     pub project_mounts: Vec<ProjectMount>,
     /// Keys of the services whose tags each deployment looks up again.
     pub always_pulled: BTreeSet<String>,
 }
 
-/// A bind mount of a file or a directory that belongs to the project, and not to the nodes. The spec has it with its
-/// path on the caller's machine, until the caller has decided where it is in the cluster.
+/// A bind mount of a file or a directory that belongs to the project, and not to the nodes. The service's spec has the
+/// mount with its path on the caller's machine, until the caller has decided where that data lives in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProjectMount {
     pub at: Location,
     /// Key of the service, which may belong to another profile.
     pub service: String,
     pub target: String,
-    /// See [`muster_types::project`].
+    /// The path as the project has it, such as `./data`. See [`muster_types::project`].
     pub source: String,
+    /// The absolute path on the caller's machine.
     pub path: PathBuf,
     pub read_only: bool,
 }
@@ -57,24 +62,30 @@ pub struct ProjectMount {
 #[derive(Clone, Debug, PartialEq)]
 pub struct StackService {
     pub at: Location,
-    /// Its name has the stack's prefix, and so have its networks and volumes.
+    /// The spec, in which the names of the service, its networks and its volumes have the stack's prefix.
     pub spec: ServiceSpec,
     pub depends_on: Vec<Dependency>,
     /// The file names the number of replicas. Otherwise, a deployment keeps the service's scale.
     pub has_replicas: bool,
+    /// The settings of updates and rollbacks that the file leaves out.
     pub unset: UnsetRolloutKeys,
     pub build: Option<crate::build::Build>,
     /// The image must not come from a registry.
     pub never_pulls: bool,
 }
 
-/// Returns the name of a service in the cluster. It has no dots, because one separates it from the slot of a task.
-/// A key that does not fit is shortened and gets a checksum. Its alias stays whole.
+/// Returns the name of a service in the cluster.
+///
+/// Dots become hyphens, because a dot separates the service from the slot in the name of a task. A key that is too long
+/// is shortened and gets a checksum. The service's network alias is still the whole key.
 #[must_use]
 pub fn service_name(stack: &str, key: &str) -> String {
-    let room = muster_types::validate::NAME_BYTES_MAX.saturating_sub(stack.len() + 1);
-    if key.len() > room {
-        return format!("{stack}_{}", muster_types::project::word(key, room));
+    let key_bytes_max = muster_types::validate::NAME_BYTES_MAX.saturating_sub(stack.len() + 1);
+    if key.len() > key_bytes_max {
+        return format!(
+            "{stack}_{}",
+            muster_types::project::word(key, key_bytes_max)
+        );
     }
     format!("{stack}_{}", key.replace('.', "-"))
 }
@@ -96,8 +107,9 @@ pub enum DependencyCondition {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StackNetwork {
-    /// Exists already, under this name.
+    /// A network that must exist already, under this name.
     External(String),
+    /// A network that the deployment creates.
     Own(Box<NetworkSpec>),
 }
 
@@ -115,9 +127,10 @@ pub struct StackFile {
     pub content: ContentSource,
 }
 
+/// Where the content of a secret or a config comes from.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ContentSource {
-    /// Exists already.
+    /// The secret or config must exist already.
     External,
     /// The file is missing, so the secret keeps the content that it has in the cluster.
     Deployed,
@@ -144,41 +157,46 @@ impl Stack {
     #[must_use]
     pub fn waves(&self) -> Vec<Vec<&str>> {
         let mut waves: Vec<Vec<&str>> = Vec::new();
-        let mut left: BTreeMap<&str, usize> = BTreeMap::new();
+        // For each service that is in no wave yet, the number of its dependencies that are in none either.
+        let mut waiting: BTreeMap<&str, usize> = BTreeMap::new();
         let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, service) in &self.services {
-            let known = service
-                .depends_on
-                .iter()
-                .filter(|on| self.services.contains_key(&on.service));
-            left.insert(name, known.clone().count());
-            for on in known {
-                dependents.entry(&on.service).or_default().push(name);
+            let mut count = 0;
+            for dependency in &service.depends_on {
+                if self.services.contains_key(&dependency.service) {
+                    count += 1;
+                    dependents
+                        .entry(&dependency.service)
+                        .or_default()
+                        .push(name);
+                }
             }
+            waiting.insert(name, count);
         }
-        let mut wave: Vec<&str> = left
+        let mut wave: Vec<&str> = waiting
             .iter()
             .filter(|(_, count)| **count == 0)
             .map(|(name, _)| *name)
             .collect();
         while !wave.is_empty() {
-            let mut next = Vec::new();
+            let mut next_wave = Vec::new();
             for name in &wave {
-                left.remove(name);
+                waiting.remove(name);
                 for dependent in dependents.get(name).into_iter().flatten() {
-                    if let Some(count) = left.get_mut(dependent) {
+                    if let Some(count) = waiting.get_mut(dependent) {
                         *count -= 1;
                         if *count == 0 {
-                            next.push(*dependent);
+                            next_wave.push(*dependent);
                         }
                     }
                 }
             }
-            next.sort_unstable();
-            waves.push(std::mem::replace(&mut wave, next));
+            next_wave.sort_unstable();
+            waves.push(wave);
+            wave = next_wave;
         }
-        if !left.is_empty() {
-            waves.push(left.into_keys().collect());
+        if !waiting.is_empty() {
+            waves.push(waiting.into_keys().collect());
         }
         waves
     }

@@ -1,11 +1,14 @@
 //! Reports where the data of a stack lives: which volumes are pinned, and which data no volume keeps.
+//!
+//! A pinned volume has its data on one node, and its tasks run only there. `muster stack check`, `muster stack deploy`
+//! and `muster up` use this module. It judges by the stack's specs alone, and knows nothing about a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     backup,
     host_storage::HostStorage,
-    mount::{Mount, MountSource, plain_path},
+    mount::{MountSource, plain_path},
     volume::Pinning,
     writer::SecondTask,
 };
@@ -15,14 +18,14 @@ use crate::{
     stack::Stack,
 };
 
-/// Returns the plain named volumes, and whether each is pinned.
+/// Returns the named volumes that have no driver and no options, and whether any service of the stack pins each.
 #[must_use]
 pub fn pinned(stack: &Stack) -> BTreeMap<&str, bool> {
     let mut volumes: BTreeMap<&str, bool> = BTreeMap::new();
     for spec in stack.services.values().map(|service| &service.spec) {
         for mount in &spec.task.container.mounts {
-            if let (MountSource::Volume { name, options }, Some(pinning)) =
-                (&mount.source, spec.pinning(mount))
+            if let MountSource::Volume { name, options } = &mount.source
+                && let Some(pinning) = spec.pinning(mount)
                 && options.is_local()
             {
                 *volumes.entry(name).or_default() |= pinning == Pinning::Always;
@@ -35,16 +38,18 @@ pub fn pinned(stack: &Stack) -> BTreeMap<&str, bool> {
 /// Returns the bind mounts and the volumes on paths or devices that pin their tasks.
 #[must_use]
 pub fn on_hosts(stack: &Stack) -> BTreeSet<String> {
-    let specs = stack.services.values().map(|service| &service.spec);
-    let mounts = specs.flat_map(|spec| {
-        spec.task.container.mounts.iter().filter(|mount| {
-            spec.pinning(mount) == Some(Pinning::Always) && HostStorage::of(&mount.source).is_some()
-        })
-    });
-    mounts
-        .filter_map(Mount::data_source)
-        .map(plain_path)
-        .collect()
+    let mut names = BTreeSet::new();
+    for spec in stack.services.values().map(|service| &service.spec) {
+        for mount in &spec.task.container.mounts {
+            if spec.pinning(mount) == Some(Pinning::Always)
+                && HostStorage::of(&mount.source).is_some()
+                && let Some(name) = mount.data_source()
+            {
+                names.insert(plain_path(name));
+            }
+        }
+    }
+    names
 }
 
 /// Describes a volume of [`on_hosts`] whose node is not known.
@@ -66,12 +71,13 @@ pub fn describe(name: &str, is_pinned: bool) -> String {
     }
 }
 
-/// Warns of data that a task leaves behind when it is replaced, and of what the rule for writers rejects.
+/// Warns of settings that can lose data: volumes without a name in jobs, two tasks that would write to one volume, and
+/// backups of several volumes that do not fit together.
 pub fn warn(stack: &Stack, findings: &mut Findings) {
     for (key, service) in &stack.services {
         let path = format!("services.{key}.volumes");
         let spec = &service.spec;
-        // The cluster keeps such a volume for any other service, or asks for a decision.
+        // Only jobs need this warning. For other services, the managers keep such a volume or require a decision.
         let mounts = spec.task.container.mounts.iter();
         for mount in mounts.filter(|mount| spec.mode.is_job() && mount.is_nameless()) {
             let text = format!(

@@ -1,4 +1,8 @@
-//! Mounts: `[SOURCE:]TARGET[:OPTIONS]`.
+//! Rewrites the `volumes` of a service into their long form. The short form is `[SOURCE:]TARGET[:OPTIONS]`.
+//!
+//! This happens for each file before the files are merged, because a relative source belongs to the directory of its
+//! own file. So the sources of bind mounts become absolute here. `muster up` still has to know how a source was
+//! written, and finds that as a [`SourceForm`] in the mount.
 
 use super::FileContext;
 use crate::{
@@ -15,12 +19,12 @@ struct ShortMount<'a> {
     options: Vec<&'a str>,
 }
 
-/// How the source of a bind mount was written. The long form keeps it for the dialect of Compose.
+/// How the source of a bind mount was written. In the dialect of Compose, the long form has it under an extra key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SourceForm {
     Relative,
     Home,
-    /// It is absolute, and has a variable such as `${PWD}`.
+    /// The source is absolute, and was written with a variable such as `${PWD}`.
     Variable,
     Absolute,
 }
@@ -34,26 +38,32 @@ impl SourceForm {
         (Self::Absolute, "absolute"),
     ];
 
+    /// Returns the form that is recorded in a mount.
     pub(crate) fn of(mount: &Node) -> Option<Self> {
         let name = mount.text_of(Self::KEY)?;
         Self::NAMES
             .into_iter()
-            .find(|(_, known)| *known == name)
+            .find(|(_, form_name)| *form_name == name)
             .map(|(form, _)| form)
     }
 
-    /// `written` is the node that has the source.
-    fn note(mount: &mut Map, source: &str, written: &Node, origin: &FileContext) {
+    /// Records the form of `source` in the mount. `written` is the node of the file that has the source.
+    fn record(mount: &mut Map, source: &str, written: &Node, origin: &FileContext) {
+        if origin.dialect != Dialect::Compose {
+            return;
+        }
         let form = match &written.value {
             _ if source == "~" || source.starts_with("~/") => Self::Home,
             _ if !source.starts_with('/') && !is_windows_path(source) => Self::Relative,
             Value::Text(text) if text.is_replaced => Self::Variable,
             Value::Text(_) | Value::Null | Value::List(_) | Value::Map(_) => Self::Absolute,
         };
-        let names = Self::NAMES
+        if let Some((_, name)) = Self::NAMES
             .into_iter()
-            .filter(|(known, _)| *known == form && origin.dialect == Dialect::Compose);
-        mount.extend(names.map(|(_, name)| (Self::KEY.to_owned(), Node::text(written.at, name))));
+            .find(|(named_form, _)| *named_form == form)
+        {
+            mount.insert(Self::KEY.to_owned(), Node::text(written.at, name));
+        }
     }
 }
 
@@ -61,6 +71,7 @@ const PROPAGATIONS: [&str; 6] = [
     "private", "rprivate", "shared", "rshared", "slave", "rslave",
 ];
 
+/// Rewrites all mounts of the service at `path`. A short form that cannot be read is reported, and becomes null.
 pub(super) fn all(service: &mut Map, path: &str, origin: &FileContext, findings: &mut Findings) {
     let path = format!("{path}.volumes");
     let Some(Value::List(list)) = service.get_mut("volumes").map(|node| &mut node.value) else {
@@ -68,28 +79,14 @@ pub(super) fn all(service: &mut Map, path: &str, origin: &FileContext, findings:
     };
     for item in list {
         let Some(text) = item.as_text() else {
-            if let Some(volume) = item
-                .as_map_mut()
-                .and_then(|map| map.get_mut("volume"))
-                .and_then(Node::as_map_mut)
-            {
-                super::mapping(volume, "labels", &path, findings);
-            }
-            let is_bind = item.text_of("type") == Some("bind");
-            if let Some(map) = item.as_map_mut().filter(|_| is_bind)
-                && let Some(mut source) = map.remove("source")
-            {
-                SourceForm::note(map, source.as_text().unwrap_or_default(), &source, origin);
-                origin.absolute(&mut source);
-                map.insert("source".to_owned(), source);
-            }
+            normalize_long_form(item, &path, origin, findings);
             continue;
         };
-        match short(text) {
-            Ok(parts) => *item = long(&parts, item, &path, origin, findings),
-            Err(wrong) => {
+        match parse_short_form(text) {
+            Ok(parts) => *item = to_long_form(&parts, item, &path, origin, findings),
+            Err(reason) => {
                 let text = format!(
-                    "the volume {} cannot be read: {wrong}; write it like data:/data or ./directory:/data:ro",
+                    "the volume {} cannot be read: {reason}; write it like data:/data or ./directory:/data:ro",
                     muster_types::parse::QuotedInput(text)
                 );
                 findings.error(item.at, &path, text);
@@ -99,9 +96,30 @@ pub(super) fn all(service: &mut Map, path: &str, origin: &FileContext, findings:
     }
 }
 
+/// Completes a mount that was written in the long form. Its labels become a mapping, and its source becomes absolute.
+fn normalize_long_form(
+    mount: &mut Node,
+    path: &str,
+    origin: &FileContext,
+    findings: &mut Findings,
+) {
+    let is_bind = mount.text_of("type") == Some("bind");
+    let Some(keys) = mount.as_map_mut() else {
+        return;
+    };
+    if let Some(volume) = keys.get_mut("volume").and_then(Node::as_map_mut) {
+        super::mapping(volume, "labels", path, findings);
+    }
+    if is_bind && let Some(mut source) = keys.remove("source") {
+        SourceForm::record(keys, source.as_text().unwrap_or_default(), &source, origin);
+        origin.absolute(&mut source);
+        keys.insert("source".to_owned(), source);
+    }
+}
+
 /// Returns the length of a Windows drive such as `C:` at the start of a short form. In `d:/data`,
 /// the letter is the name of a volume, unless another path follows.
-fn drive(text: &str) -> usize {
+fn drive_length(text: &str) -> usize {
     let is_drive = match text.as_bytes() {
         [letter, b':', b'\\', ..] => letter.is_ascii_alphabetic(),
         [letter, b':', b'/', rest @ ..] => {
@@ -116,12 +134,16 @@ fn is_windows_path(source: &str) -> bool {
     matches!(source.as_bytes(), [letter, b':', b'\\' | b'/', ..] if letter.is_ascii_alphabetic())
 }
 
-fn short(text: &str) -> Result<ShortMount<'_>, &'static str> {
-    let colon = |text: &str| {
-        let from = drive(text);
-        text[from..].find(':').map(|at| at + from)
-    };
-    let Some(end) = colon(text) else {
+/// Returns the index of the first colon that does not belong to a Windows drive.
+fn find_separator(text: &str) -> Option<usize> {
+    let start = drive_length(text);
+    let offset = text[start..].find(':')?;
+    Some(start + offset)
+}
+
+/// Splits a short form into its parts. The error says what is wrong with it.
+fn parse_short_form(text: &str) -> Result<ShortMount<'_>, &'static str> {
+    let Some(end) = find_separator(text) else {
         return if text.is_empty() {
             Err("it is empty")
         } else {
@@ -134,7 +156,7 @@ fn short(text: &str) -> Result<ShortMount<'_>, &'static str> {
     };
     let source = &text[..end];
     let rest = &text[end + 1..];
-    let (target, options) = match colon(rest) {
+    let (target, options) = match find_separator(rest) {
         Some(end) => (&rest[..end], &rest[end + 1..]),
         None => (rest, ""),
     };
@@ -157,12 +179,14 @@ fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~', '\\']) || is_windows_path(source)
 }
 
-fn letters(option: &str) -> String {
-    let letters = option.chars().filter(char::is_ascii_alphabetic);
-    letters.collect::<String>().to_ascii_lowercase()
+/// Returns whether an unknown option is a misspelling of `ro`, such as `RO` or `read-only`.
+fn resembles_read_only(option: &str) -> bool {
+    let letters: String = option.chars().filter(char::is_ascii_alphabetic).collect();
+    ["ro", "readonly"].contains(&letters.to_ascii_lowercase().as_str())
 }
 
-fn long(
+/// Returns the long form of the mount `item`, whose parts are in `short`.
+fn to_long_form(
     short: &ShortMount<'_>,
     item: &Node,
     path: &str,
@@ -173,7 +197,9 @@ fn long(
     let text = |text: &str| Node::text(at, text);
     let is_bind = short.source.is_some_and(is_path);
     let mut map = Map::new();
-    let mut set = |key: &str, node: Node| map.insert(key.to_owned(), node);
+    let mut set = |key: &str, node: Node| {
+        map.insert(key.to_owned(), node);
+    };
     set("type", text(if is_bind { "bind" } else { "volume" }));
     set("target", text(short.target));
     if let Some(source) = short.source {
@@ -186,13 +212,13 @@ fn long(
     let mut bind = Map::new();
     for option in &short.options {
         match *option {
-            "ro" => drop(set("read_only", Node::plain(at, "true"))),
+            "ro" => set("read_only", Node::plain(at, "true")),
             "rw" => {}
             "nocopy" => {
                 let nocopy = Node::map(at, [("nocopy", Node::plain(at, "true"))]);
                 set("volume", nocopy);
             }
-            // Engines label their own volumes.
+            // These options set an SELinux label, and engines label their own volumes anyway.
             "z" | "Z" if !is_bind => {}
             "z" | "Z" => {
                 bind.insert("selinux".to_owned(), text(option));
@@ -202,12 +228,15 @@ fn long(
             }
             // They speed up Docker Desktop, and mean nothing on Linux.
             "cached" | "delegated" | "consistent" => {}
-            other if ["ro", "readonly"].contains(&letters(other).as_str()) => {
-                let text = format!("the option {other} does not make it read-only; write ro");
+            unknown_option if resembles_read_only(unknown_option) => {
+                let text =
+                    format!("the option {unknown_option} does not make it read-only; write ro");
                 findings.error(at, path, text);
             }
-            other => {
-                let text = format!("the option {other} has no effect; ro, rw and nocopy have one");
+            unknown_option => {
+                let text = format!(
+                    "the option {unknown_option} has no effect; ro, rw and nocopy have one"
+                );
                 findings.warning(at, path, text);
             }
         }
@@ -218,8 +247,8 @@ fn long(
     if !bind.is_empty() {
         set("bind", Node::new(at, Value::Map(bind)));
     }
-    if let Some(source) = short.source.filter(|_| is_bind) {
-        SourceForm::note(&mut map, source, item, origin);
+    if is_bind && let Some(source) = short.source {
+        SourceForm::record(&mut map, source, item, origin);
     }
     Node {
         key: item.key,
@@ -244,21 +273,21 @@ mod tests {
             ("C:/a:/b", Some("C:/a"), "/b", ""),
             ("d:/data:ro", Some("d"), "/data", "ro"),
         ] {
-            let found = short(text).unwrap();
+            let found = parse_short_form(text).unwrap();
             assert_eq!(
                 (found.source, found.target, found.options.join(" ").as_str()),
                 (source, target, options)
             );
         }
         for text in ["", ":", "a:", ":/a", "a:/b:ro:x"] {
-            assert!(short(text).is_err(), "{text}");
+            assert!(parse_short_form(text).is_err(), "{text}");
         }
     }
 
     proptest! {
         #[test]
         fn any_text_is_survived(text in "[a-zC:/\\\\.~,é]{0,20}") {
-            let _ = short(&text);
+            let _ = parse_short_form(&text);
         }
     }
 }

@@ -5,8 +5,9 @@
 
 use crate::yaml::{Node, Value};
 
-/// `*` stands for every entry of a mapping or a list.
-const OPTIONAL: &[(&str, &[&str])] = &[
+/// The keys whose empty value is removed, each list after the path of the mapping that has them. `*` stands for every
+/// entry of a mapping or a list.
+const OPTIONAL_KEYS: &[(&str, &[&str])] = &[
     ("", &["name"]),
     (
         "services.*",
@@ -51,12 +52,13 @@ const OPTIONAL: &[(&str, &[&str])] = &[
 ];
 
 pub(super) fn remove(root: &mut Node) {
-    for (path, keys) in OPTIONAL {
+    for (path, keys) in OPTIONAL_KEYS {
         let path: Vec<&str> = path.split_terminator('.').collect();
         remove_below(root, &path, keys);
     }
 }
 
+/// Follows `path` from `node`, and removes the empty values of `keys` at its end.
 fn remove_below(node: &mut Node, path: &[&str], keys: &[&str]) {
     let is_empty = |node: &Node| node.as_text() == Some("");
     match (&mut node.value, path) {
@@ -65,14 +67,16 @@ fn remove_below(node: &mut Node, path: &[&str], keys: &[&str]) {
         }
         (Value::List(list), []) if keys == ["*"] => list.retain(|node| !is_empty(node)),
         (Value::Map(map), [step, rest @ ..]) => {
-            let below = map
-                .iter_mut()
-                .filter(|(key, _)| *step == "*" || key == step);
-            below.for_each(|(_, node)| remove_below(node, rest, keys));
+            for (key, child) in map.iter_mut() {
+                if *step == "*" || key == step {
+                    remove_below(child, rest, keys);
+                }
+            }
         }
         (Value::List(list), ["*", rest @ ..]) => {
-            list.iter_mut()
-                .for_each(|node| remove_below(node, rest, keys));
+            for child in list {
+                remove_below(child, rest, keys);
+            }
         }
         (Value::Null | Value::Text(_) | Value::List(_), _) => {}
     }

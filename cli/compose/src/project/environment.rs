@@ -1,5 +1,8 @@
-//! `env_file` and `label_file`: reads the files, and puts their values below those of `environment`
-//! and `labels`.
+//! Resolves `env_file` and `label_file`. It reads those files, and adds their values to a service's `environment` and
+//! `labels`. A later file overrides an earlier one, and a value in the Compose file overrides them all.
+//!
+//! The files are read after all merging, and only for active services. A file that an included project names is still
+//! read with the variables of that project.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -15,34 +18,56 @@ use crate::{
 /// Maximum size of an env file.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Values of a file. `None` stands for the caller's value.
+/// The name, the value and the place of each line of a file. `None` stands for the value of the caller's variable.
 type Entries = Vec<(String, Option<String>, Location)>;
 
-/// Gives the names without a value in `environment` and in the arguments of the build those of the caller.
-pub(super) fn take_values(service: &mut Map, variables: &Variables<'_>) {
-    let fill = |names: Option<&mut Node>| {
-        for (name, node) in names.and_then(Node::as_map_mut).into_iter().flatten() {
-            if let (Value::Null, Some(value)) = (&node.value, variables.get(name)) {
-                node.value = Node::text(node.at, value).value;
-            }
-        }
-    };
-    fill(service.get_mut("environment"));
-    let build = service.get_mut("build").and_then(Node::as_map_mut);
-    fill(build.and_then(|build| build.get_mut("args")));
+/// Everything that decides which entries a file has.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct EnvFile {
+    path: String,
+    /// The file is in the dialect of `docker stack deploy`.
+    is_raw: bool,
+    /// The index of the included project that names the file, or `None` for the main project.
+    project: Option<usize>,
 }
 
-/// Variables of included projects, for their env files. The including project does not know them.
+/// Gives each name without a value, in `environment` and in the arguments of the build, the value of the variable with
+/// that name.
+pub(super) fn fill_missing_values(service: &mut Map, variables: &Variables<'_>) {
+    if let Some(environment) = service.get_mut("environment") {
+        fill_mapping(environment, variables);
+    }
+    if let Some(build) = service.get_mut("build").and_then(Node::as_map_mut)
+        && let Some(arguments) = build.get_mut("args")
+    {
+        fill_mapping(arguments, variables);
+    }
+}
+
+fn fill_mapping(mapping: &mut Node, variables: &Variables<'_>) {
+    let Some(entries) = mapping.as_map_mut() else {
+        return;
+    };
+    for (name, node) in entries {
+        if let Some(value) = variables.get(name)
+            && matches!(node.value, Value::Null)
+        {
+            node.value = Node::text(node.at, value).value;
+        }
+    }
+}
+
+/// The variables of the included projects, which are kept for reading their env files.
 #[derive(Debug, Default)]
 pub(super) struct IncludedVariables<'a> {
     projects: Vec<Variables<'a>>,
-    /// Index of the project that has the entry of `env_file` at a location.
+    /// For the place of each entry of `env_file` or `label_file`, the index of the project that has it.
     entries: BTreeMap<Location, usize>,
 }
 
 impl<'a> IncludedVariables<'a> {
-    /// Notes the files that the services of a project name. Those of a project inside of it are known
-    /// already.
+    /// Records the variables of an included project for the files that its services name. The entries of a project that
+    /// it includes in turn were recorded before, and keep their variables.
     pub(super) fn add(&mut self, root: &Node, variables: &Variables<'a>) {
         let services = root.get("services").and_then(Node::as_map);
         for service in services.into_iter().flat_map(Map::values) {
@@ -57,15 +82,14 @@ impl<'a> IncludedVariables<'a> {
     }
 }
 
-/// Reads the files of all services, each one once.
+/// Reads the env files and label files of services. A file that several services name is read and reported only once.
 #[derive(Debug)]
 pub(super) struct EnvFileReader<'a, 'b> {
-    pub(super) outside: &'b dyn ProjectInputs,
+    pub(super) inputs: &'b dyn ProjectInputs,
     pub(super) variables: &'a Variables<'b>,
     pub(super) included: &'a IncludedVariables<'b>,
     pub(super) findings: &'a mut Findings,
-    /// By path, dialect and included project.
-    known: BTreeMap<(String, bool, Option<usize>), Entries>,
+    cache: BTreeMap<EnvFile, Entries>,
 }
 
 impl std::fmt::Debug for dyn ProjectInputs + '_ {
@@ -76,47 +100,52 @@ impl std::fmt::Debug for dyn ProjectInputs + '_ {
 
 impl<'a, 'b> EnvFileReader<'a, 'b> {
     pub(super) fn new(
-        outside: &'b dyn ProjectInputs,
+        inputs: &'b dyn ProjectInputs,
         variables: &'a Variables<'b>,
         included: &'a IncludedVariables<'b>,
         findings: &'a mut Findings,
     ) -> Self {
         Self {
-            outside,
+            inputs,
             variables,
             included,
             findings,
-            known: BTreeMap::new(),
+            cache: BTreeMap::new(),
         }
     }
 
+    /// Replaces the keys `env_file` and `label_file` of a service with the values of their files.
     pub(super) fn fill(&mut self, service: &mut Map) {
         self.merge(service, "env_file", "environment");
         self.merge(service, "label_file", "labels");
-        take_values(service, self.variables);
+        fill_missing_values(service, self.variables);
     }
 
-    /// Adds the values of the files in `files` to the mapping `key`, whose own values win.
-    fn merge(&mut self, service: &mut Map, files: &str, key: &str) {
-        let Some(Value::List(list)) = service.remove(files).map(|node| node.value) else {
+    /// Adds the values of the files that `files_key` lists to the mapping at `values_key`, whose own values win.
+    fn merge(&mut self, service: &mut Map, files_key: &str, values_key: &str) {
+        let Some(Value::List(list)) = service.remove(files_key).map(|node| node.value) else {
             return;
         };
         let mut values = Map::new();
         for file in &list {
             let Some(path) = file.as_text().or_else(|| file.text_of("path")) else {
                 let text = format!("an entry is {}; write the path of a file", file.kind());
-                self.findings.error(file.at, files, text);
+                self.findings.error(file.at, files_key, text);
                 continue;
             };
             let is_raw = file.text_of("format") == Some("raw");
             let is_required = file.text_of("required") != Some("false");
-            if !is_required && self.outside.read(Path::new(path), 1).is_err() {
+            if !is_required && self.inputs.read(Path::new(path), 1).is_err() {
                 continue;
             }
             let project = self.included.entries.get(&file.at).copied();
-            let variables = project.map_or(self.variables, |at| &self.included.projects[at]);
-            let key = (path.to_owned(), is_raw, project);
-            for (name, value, at) in self.read(key, variables, file.at) {
+            let variables = project.map_or(self.variables, |index| &self.included.projects[index]);
+            let env_file = EnvFile {
+                path: path.to_owned(),
+                is_raw,
+                project,
+            };
+            for (name, value, at) in self.read(env_file, variables, file.at) {
                 let value = value.or_else(|| variables.get(&name));
                 // A name without any value has no effect in a file.
                 if let Some(value) = value {
@@ -124,48 +153,45 @@ impl<'a, 'b> EnvFileReader<'a, 'b> {
                 }
             }
         }
-        let own = service.remove(key);
-        let at = own.as_ref().map_or(Location::default(), |own| own.key);
-        if let Some(Value::Map(own)) = own.map(|own| own.value) {
-            values.extend(own);
+        let mut at = Location::default();
+        if let Some(explicit) = service.remove(values_key) {
+            at = explicit.key;
+            if let Value::Map(explicit_values) = explicit.value {
+                values.extend(explicit_values);
+            }
         }
         if !values.is_empty() {
-            service.insert(key.to_owned(), Node::new(at, Value::Map(values)));
+            service.insert(values_key.to_owned(), Node::new(at, Value::Map(values)));
         }
     }
 
-    fn read(
-        &mut self,
-        key: (String, bool, Option<usize>),
-        variables: &Variables<'_>,
-        at: Location,
-    ) -> Entries {
-        if let Some(known) = self.known.get(&key) {
-            return known.clone();
+    fn read(&mut self, file: EnvFile, variables: &Variables<'_>, at: Location) -> Entries {
+        if let Some(entries) = self.cache.get(&file) {
+            return entries.clone();
         }
-        let path = Path::new(&key.0);
-        let entries = if key.1 {
-            self.raw(path, at)
+        let path = Path::new(&file.path);
+        let entries = if file.is_raw {
+            self.read_raw(path, at)
         } else {
-            self.quoted(path, variables, at)
+            self.read_quoted(path, variables, at)
         };
-        self.known.insert(key, entries.clone());
+        self.cache.insert(file, entries.clone());
         entries
     }
 
     /// Reads a file in the dialect of the Compose specification.
-    fn quoted(&mut self, path: &Path, variables: &Variables<'_>, at: Location) -> Entries {
-        let Some((file, text)) = variables::text(path, at, self.outside, self.findings) else {
+    fn read_quoted(&mut self, path: &Path, variables: &Variables<'_>, at: Location) -> Entries {
+        let Some((file, text)) = variables::text(path, at, self.inputs, self.findings) else {
             return Vec::new();
         };
-        let found = dotenv::read(&text, &|name| variables.get(name));
-        variables::report(&found, file, self.findings);
+        let parsed = dotenv::read(&text, &|name| variables.get(name));
+        variables::report(&parsed, file, self.findings);
         let location = Location {
             file,
             line: 1,
             column: 1,
         };
-        found
+        parsed
             .variables
             .into_iter()
             .map(|(name, value)| (name, value, location))
@@ -174,8 +200,8 @@ impl<'a, 'b> EnvFileReader<'a, 'b> {
 
     /// Reads a file in the dialect of `docker stack deploy`, in which quotes and comments are a
     /// part of the value.
-    fn raw(&mut self, path: &Path, at: Location) -> Entries {
-        let Some(bytes) = variables::read(path, BYTES_MAX, at, self.outside, self.findings) else {
+    fn read_raw(&mut self, path: &Path, at: Location) -> Entries {
+        let Some(bytes) = variables::read(path, BYTES_MAX, at, self.inputs, self.findings) else {
             return Vec::new();
         };
         let file = self.findings.file(path);
@@ -184,15 +210,15 @@ impl<'a, 'b> EnvFileReader<'a, 'b> {
             line: u32::try_from(line).unwrap_or(u32::MAX),
             column: 1,
         };
-        let found = match parse::env_file(&bytes) {
-            Ok(found) => found,
+        let parsed = match parse::env_file(&bytes) {
+            Ok(parsed) => parsed,
             Err(error) => {
                 self.findings
                     .error(location(error.line), "", error.to_string());
                 return Vec::new();
             }
         };
-        for (oddity, variable) in &found.oddities {
+        for (oddity, variable) in &parsed.oddities {
             let what = match oddity {
                 ValueWarning::Quotes => "quotes",
                 ValueWarning::Comment => "a comment",
@@ -205,7 +231,7 @@ impl<'a, 'b> EnvFileReader<'a, 'b> {
             );
             self.findings.warning(location(variable.line), "", text);
         }
-        let entries = found.entries.into_iter().zip(found.lines);
+        let entries = parsed.entries.into_iter().zip(parsed.lines);
         entries
             .map(|(entry, line)| match entry {
                 EnvEntry::Given(text) => {

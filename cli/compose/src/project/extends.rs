@@ -1,11 +1,14 @@
-//! `extends`: merges a service over another one, of the same project or of another file.
+//! Resolves `extends`, which merges a service over a base service of the same project or of another file.
+//!
+//! Afterwards, no service has that key any more. A cycle or a missing base becomes a finding, and the service then
+//! keeps only what could be merged. The merged services count against the project's size limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
-use super::{ProjectLoader, ProjectScope};
+use super::{ProjectLoader, ProjectScope, services_map};
 use crate::{
     finding::Location,
     merge::{MergeContext, merge},
@@ -22,7 +25,8 @@ struct BaseService {
     at: Location,
 }
 
-fn base(name: &str, service: &Node) -> Option<BaseService> {
+/// Returns the base of the service `name`, or `None` if it extends nothing.
+fn base_of(name: &str, service: &Node) -> Option<BaseService> {
     let extends = service.get("extends")?;
     Some(BaseService {
         path: format!("services.{name}.extends"),
@@ -33,10 +37,14 @@ fn base(name: &str, service: &Node) -> Option<BaseService> {
 }
 
 impl<'a> ProjectLoader<'a> {
-    /// Resolves every `extends` of a project, which consists of the files `own`.
-    pub(super) fn extend(&mut self, root: &mut Node, scope: &ProjectScope<'a>, own: &[PathBuf]) {
-        let services = root.as_map_mut().and_then(|root| root.get_mut("services"));
-        let Some(services) = services.and_then(Node::as_map_mut) else {
+    /// Resolves every `extends` of a project. `project_files` has the absolute paths of the project's own files.
+    pub(super) fn resolve_extends(
+        &mut self,
+        root: &mut Node,
+        scope: &ProjectScope<'a>,
+        project_files: &[PathBuf],
+    ) {
+        let Some(services) = services_map(root) else {
             return;
         };
         let names: Vec<String> = services
@@ -44,49 +52,51 @@ impl<'a> ProjectLoader<'a> {
             .filter(|(_, service)| service.get("extends").is_some())
             .map(|(name, _)| name.clone())
             .collect();
-        // A service can name its own file, too.
+        // A base in one of the project's own files is treated like a base without a file.
         for service in services.values_mut() {
             let extends = service.as_map_mut().and_then(|map| map.get_mut("extends"));
             if let Some(extends) = extends.and_then(Node::as_map_mut)
-                && extends
-                    .get("file")
-                    .and_then(Node::as_text)
-                    .is_some_and(|file| own.iter().any(|own| own == Path::new(file)))
+                && let Some(file) = extends.get("file").and_then(Node::as_text)
+                && project_files
+                    .iter()
+                    .any(|project_file| project_file == Path::new(file))
             {
                 extends.remove("file");
             }
         }
-        // Files that were read for an earlier service.
-        let mut files = BTreeMap::new();
+        let mut loaded_files = BTreeMap::new();
         for name in names {
-            self.extend_one(&name, services, &mut files, scope);
+            self.extend_service(&name, services, &mut loaded_files, scope);
         }
     }
 
-    /// Follows the chain of a service to its end, and merges from there. Services of the chain are
-    /// complete afterwards.
-    fn extend_one(
+    /// Follows the chain of bases from a service to its end, and merges from there back to the service. That resolves
+    /// all services of the chain. `loaded_files` has the other files that have been read so far.
+    fn extend_service(
         &mut self,
         name: &str,
         services: &mut Map,
-        files: &mut BTreeMap<PathBuf, Node>,
+        loaded_files: &mut BTreeMap<PathBuf, Node>,
         scope: &ProjectScope<'a>,
     ) {
         let mut chain = vec![name.to_owned()];
-        let mut seen = BTreeSet::from([name.to_owned()]);
-        let mut below = loop {
+        let mut visited = BTreeSet::from([name.to_owned()]);
+        let mut merged_base = loop {
             let last = chain.last().expect("it begins with a name").clone();
-            let Some(base) = services.get(&last).and_then(|service| base(&last, service)) else {
+            let Some(base) = services
+                .get(&last)
+                .and_then(|service| base_of(&last, service))
+            else {
                 break None;
             };
             if let Some(file) = &base.file {
-                break self.other_file(file, &base, files, scope);
+                break self.base_in_other_file(file, &base, loaded_files, scope);
             }
             if !services.contains_key(&base.service) {
-                self.unknown(&base, services);
+                self.report_missing_base(&base, services);
                 break None;
             }
-            if !seen.insert(base.service.clone()) {
+            if !visited.insert(base.service.clone()) {
                 let text = format!(
                     "the services extend each other: {} -> {}; remove one of the steps",
                     chain.join(" -> "),
@@ -101,13 +111,15 @@ impl<'a> ProjectLoader<'a> {
             let Some(mut service) = services.remove(&name) else {
                 continue;
             };
-            service.as_map_mut().and_then(|map| map.remove("extends"));
-            if let Some(base) = below.take() {
+            if let Some(keys) = service.as_map_mut() {
+                keys.remove("extends");
+            }
+            if let Some(base) = merged_base.take() {
                 service = merge(base, service, MergeContext::Service);
             }
             let (nodes, bytes) = yaml::size(&service);
             if self.budget.take(nodes, bytes) {
-                below = Some(service.clone());
+                merged_base = Some(service.clone());
             } else {
                 let text =
                     "the services that extend others are too large together; shorten the chain";
@@ -117,41 +129,42 @@ impl<'a> ProjectLoader<'a> {
         }
     }
 
-    fn other_file(
+    /// Returns a base service from another file, with its own `extends` resolved.
+    fn base_in_other_file(
         &mut self,
         file: &Path,
         base: &BaseService,
-        files: &mut BTreeMap<PathBuf, Node>,
+        loaded_files: &mut BTreeMap<PathBuf, Node>,
         scope: &ProjectScope<'a>,
     ) -> Option<Node> {
-        if !files.contains_key(file) {
+        if !loaded_files.contains_key(file) {
             let dir = file.parent().unwrap_or(Path::new("/")).to_path_buf();
-            let inner = ProjectScope {
+            let file_scope = ProjectScope {
                 dir,
                 variables: scope.variables.clone(),
             };
             let root = self.enter(file, base.at, |loader| {
-                loader.files(&[(file.to_path_buf(), base.at)], &inner)
+                loader.load_files(&[(file.to_path_buf(), base.at)], &file_scope)
             })?;
-            files.insert(file.to_path_buf(), root);
+            loaded_files.insert(file.to_path_buf(), root);
         }
         let empty = Map::new();
-        let services = files[file]
+        let services = loaded_files[file]
             .get("services")
             .and_then(Node::as_map)
             .unwrap_or(&empty);
-        let found = services.get(&base.service).cloned();
-        if found.is_none() {
-            self.unknown(base, services);
+        let service = services.get(&base.service).cloned();
+        if service.is_none() {
+            self.report_missing_base(base, services);
         }
-        found
+        service
     }
 
-    fn unknown(&mut self, base: &BaseService, services: &Map) {
+    fn report_missing_base(&mut self, base: &BaseService, services: &Map) {
         let name = &base.service;
-        let known = services.keys().map(String::as_str);
-        let advice = match nearest(name, known) {
-            Some(near) => format!("did you mean {near}?"),
+        let service_names = services.keys().map(String::as_str);
+        let advice = match nearest(name, service_names) {
+            Some(similar) => format!("did you mean {similar}?"),
             None => "check the name".to_owned(),
         };
         let text = format!("there is no service {name} to extend; {advice}");

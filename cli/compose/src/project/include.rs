@@ -1,7 +1,8 @@
 //! `include`: loads other projects, whose objects become part of the including one.
 //!
-//! An included project gives its services, networks, volumes, secrets and configs. The top-level keys that describe a
-//! project as a whole, such as `name`, never reach the including project.
+//! An included project adds its services, networks, volumes, secrets and configs. It is read with its own directory and
+//! its own variables. The top-level keys that describe a project as a whole, such as `name`, never reach the including
+//! project.
 
 use std::{
     collections::BTreeSet,
@@ -50,11 +51,12 @@ impl IncludedSettings {
         }
     }
 
-    /// Reports the `x-muster` keys that only an included file sets. They guard a stack, so none is dropped unnoticed.
+    /// Reports each `x-muster` key that only an included file sets. Such keys protect a stack, for example from the
+    /// wrong cluster, so none is dropped without an error.
     pub(super) fn check(&self, root: &Node, findings: &mut Findings) {
         for (key, location) in &self.muster_keys {
-            let of_project = root.get("x-muster").and_then(|settings| settings.get(key));
-            if of_project.is_none_or(Node::is_null) {
+            let project_setting = root.get("x-muster").and_then(|settings| settings.get(key));
+            if project_setting.is_none_or(Node::is_null) {
                 let text = "a setting of an included file does not apply to the project that includes it; \
                             set the key in that project's own file, or remove it here";
                 findings.error(*location, &format!("x-muster.{key}"), text);
@@ -76,57 +78,81 @@ impl<'a> ProjectLoader<'a> {
             }
         };
         list.iter()
-            .filter_map(|entry| self.included(entry, scope))
+            .filter_map(|entry| self.load_included(entry, scope))
             .collect()
     }
 
-    fn included(&mut self, entry: &Node, scope: &ProjectScope<'a>) -> Option<Node> {
-        let paths = |key: &str| -> Vec<PathBuf> {
-            let node = match entry.as_text() {
-                Some(_) if key == "path" => Some(entry),
-                _ => entry.get(key),
-            };
-            let texts: Vec<&str> = match node.map(|node| &node.value) {
-                Some(Value::List(list)) => list.iter().filter_map(Node::as_text).collect(),
-                Some(Value::Text(text)) => vec![&text.text],
-                Some(Value::Null | Value::Map(_)) | None => Vec::new(),
-            };
-            texts.into_iter().map(|text| scope.dir.join(text)).collect()
-        };
-        let files = paths("path");
-        let Some(first) = files.first() else {
+    /// Loads the project of one entry of `include`. Returns `None` if the entry has no path, or closes a cycle.
+    fn load_included(&mut self, entry: &Node, scope: &ProjectScope<'a>) -> Option<Node> {
+        let files = entry_paths(entry, "path", &scope.dir);
+        let Some(first_file) = files.first() else {
             let text = "an entry of include has no path; write it like - other/compose.yml";
             self.findings.error(entry.at, "include", text);
             return None;
         };
-        let dir = match paths("project_directory").pop() {
+        let dir = match entry_paths(entry, "project_directory", &scope.dir).pop() {
             Some(dir) => dir,
-            None => first
-                .parent()
-                .map_or_else(|| scope.dir.clone(), Path::to_path_buf),
+            None => first_file.parent().unwrap_or(&scope.dir).to_path_buf(),
         };
-        self.enter(first, entry.at, |loader| {
-            let mut variables = scope.variables.clone();
-            let env_files = paths("env_file");
-            if env_files.is_empty() {
-                loader.dotenv(&dir, &mut variables);
-            } else {
-                variables.add_files(
-                    env_files.iter().map(PathBuf::as_path),
-                    entry.at,
-                    loader.findings,
-                );
-            }
-            let files: Vec<_> = files.iter().map(|path| (path.clone(), entry.at)).collect();
-            let scope = ProjectScope { dir, variables };
-            let mut root = loader.files(&files, &scope);
-            // The including project does not know these variables.
-            services(&mut root)
-                .for_each(|service| environment::take_values(service, &scope.variables));
-            loader.values.add(&root, &scope.variables);
-            loader.included.add(&root, &scope.variables);
-            loader.included_settings.take_from(&mut root);
-            root
+        self.enter(first_file, entry.at, |loader| {
+            let included_scope = loader.included_scope(entry, dir, scope);
+            loader.load_included_files(&files, entry.at, &included_scope)
         })
     }
+
+    /// Returns the scope of an included project in `dir`. It has the variables of the including project, and those of
+    /// its own env files.
+    fn included_scope(
+        &mut self,
+        entry: &Node,
+        dir: PathBuf,
+        outer_scope: &ProjectScope<'a>,
+    ) -> ProjectScope<'a> {
+        let mut variables = outer_scope.variables.clone();
+        let env_files = entry_paths(entry, "env_file", &outer_scope.dir);
+        if env_files.is_empty() {
+            self.read_dotenv(&dir, &mut variables);
+        } else {
+            variables.add_files(
+                env_files.iter().map(PathBuf::as_path),
+                entry.at,
+                self.findings,
+            );
+        }
+        ProjectScope { dir, variables }
+    }
+
+    /// Merges the files of an included project. `at` is the place of its entry in `include`.
+    fn load_included_files(
+        &mut self,
+        files: &[PathBuf],
+        at: Location,
+        scope: &ProjectScope<'a>,
+    ) -> Node {
+        let files: Vec<_> = files.iter().map(|path| (path.clone(), at)).collect();
+        let mut root = self.load_files(&files, scope);
+        // The including project does not know this project's variables, so they are applied or recorded now.
+        for service in services(&mut root) {
+            environment::fill_missing_values(service, &scope.variables);
+        }
+        self.content_variables.add(&root, &scope.variables);
+        self.included_variables.add(&root, &scope.variables);
+        self.included_settings.take_from(&mut root);
+        root
+    }
+}
+
+/// Returns the paths under a key of an entry of `include`, joined to `dir`. An entry that is a string is its own
+/// `path`.
+fn entry_paths(entry: &Node, key: &str, dir: &Path) -> Vec<PathBuf> {
+    let node = match entry.as_text() {
+        Some(_) if key == "path" => Some(entry),
+        _ => entry.get(key),
+    };
+    let paths: Vec<&str> = match node.map(|node| &node.value) {
+        Some(Value::List(list)) => list.iter().filter_map(Node::as_text).collect(),
+        Some(Value::Text(text)) => vec![&text.text],
+        Some(Value::Null | Value::Map(_)) | None => Vec::new(),
+    };
+    paths.into_iter().map(|path| dir.join(path)).collect()
 }

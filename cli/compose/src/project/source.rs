@@ -1,4 +1,8 @@
-//! Reads a single Compose file: encoding, YAML, variables, long forms.
+//! Reads a single Compose file. It decodes the text, parses the YAML, replaces the variables, and writes all keys in
+//! their long form.
+//!
+//! Variables are replaced after parsing and only in values, so their content cannot change the structure of the file.
+//! Every file counts against the project's limits on the number and the size of its files.
 
 use std::path::Path;
 
@@ -15,13 +19,13 @@ use crate::{
 
 impl<'a> ProjectLoader<'a> {
     /// Returns the documents of a file. Those without any content are left out.
-    pub(super) fn source(
+    pub(super) fn read_documents(
         &mut self,
         path: &Path,
         location: Location,
         scope: &ProjectScope<'a>,
     ) -> Vec<Node> {
-        let Some(bytes) = self.bytes(path, location, scope) else {
+        let Some(bytes) = self.read_bytes(path, location, scope) else {
             return Vec::new();
         };
         let file = self.findings.file(path);
@@ -42,7 +46,7 @@ impl<'a> ProjectLoader<'a> {
             }
         };
         let documents = yaml::compose(&text, file, self.findings, &mut self.budget);
-        let mut found = Vec::new();
+        let mut compose_documents = Vec::new();
         for mut document in documents {
             if !matches!(document.value, Value::Map(_)) {
                 if !document.is_null() {
@@ -57,21 +61,22 @@ impl<'a> ProjectLoader<'a> {
             let version = document.text_of("version").map(str::to_owned);
             let is_versioned = self.dialect == Dialect::Swarm
                 && version.is_some_and(|version| version.starts_with('3'));
-            let mut variables = VariableReplacer {
+            let mut replacer = VariableReplacer {
                 variables: &scope.variables,
                 findings: self.findings,
                 budget: &mut self.budget,
                 is_versioned,
             };
-            variables.all(&mut document);
+            replacer.replace_in(&mut document);
             let origin = self.origin(&scope.dir, is_versioned);
             canonical::file(&mut document, &origin, self.findings);
-            found.push(document);
+            compose_documents.push(document);
         }
-        found
+        compose_documents
     }
 
-    fn bytes(
+    /// Reads a file within the project's limits. `location` is the place that names the file.
+    fn read_bytes(
         &mut self,
         path: &Path,
         location: Location,
@@ -84,18 +89,16 @@ impl<'a> ProjectLoader<'a> {
             return None;
         }
         self.files_left -= 1;
-        let is_input = path.as_os_str() == "-";
-        let here = if location == COMMAND_LINE {
-            self.outside.dir().ok()
+        let full_path = if path.as_os_str() == "-" {
+            path.to_path_buf()
+        } else if location == COMMAND_LINE
+            && let Ok(working_dir) = self.inputs.dir()
+        {
+            working_dir.join(path)
         } else {
-            None
+            scope.dir.join(path)
         };
-        let full = match (is_input, here) {
-            (true, _) => path.to_path_buf(),
-            (false, Some(here)) => here.join(path),
-            (false, None) => scope.dir.join(path),
-        };
-        let bytes = variables::read(&full, BYTES_MAX, location, self.outside, self.findings)?;
+        let bytes = variables::read(&full_path, BYTES_MAX, location, self.inputs, self.findings)?;
         let size = bytes.len() as u64;
         if size > self.bytes_left {
             let limit = show::bytes(BYTES_MAX);
@@ -116,20 +119,21 @@ struct VariableReplacer<'a, 'b> {
     variables: &'a Variables<'b>,
     findings: &'a mut Findings,
     budget: &'a mut SizeBudget,
+    /// The file has `version: 3` and is read for a stack, so `docker stack deploy` would use its own rules for it.
     is_versioned: bool,
 }
 
 impl VariableReplacer<'_, '_> {
-    fn all(&mut self, node: &mut Node) {
+    fn replace_in(&mut self, node: &mut Node) {
         match &mut node.value {
             Value::Null => {}
-            Value::List(list) => list.iter_mut().for_each(|node| self.all(node)),
-            Value::Map(map) => map.values_mut().for_each(|node| self.all(node)),
+            Value::List(list) => list.iter_mut().for_each(|node| self.replace_in(node)),
+            Value::Map(map) => map.values_mut().for_each(|node| self.replace_in(node)),
             Value::Text(text) if !text.text.contains('$') => {}
             Value::Text(text) => {
-                let mut notes = Vec::new();
+                let mut warnings = Vec::new();
                 let variables = self.variables;
-                match interpolate::expand(&text.text, &|name| variables.get(name), &mut notes) {
+                match interpolate::expand(&text.text, &|name| variables.get(name), &mut warnings) {
                     Ok(_) if !self.budget.take(0, text.text.len()) => {
                         let text = "the variables make the files too large; shorten their values";
                         self.findings.error(node.at, "", text);
@@ -140,15 +144,17 @@ impl VariableReplacer<'_, '_> {
                         text.is_replaced = true;
                         text.text = replaced;
                     }
-                    Err(wrong) => self.findings.error(node.at, "", wrong.to_string()),
+                    Err(error) => self.findings.error(node.at, "", error.to_string()),
                 }
-                notes.iter().for_each(|note| self.note(note, node.at));
+                for warning in &warnings {
+                    self.report(warning, node.at);
+                }
             }
         }
     }
 
-    fn note(&mut self, note: &InterpolationWarning, at: Location) {
-        match note {
+    fn report(&mut self, warning: &InterpolationWarning, at: Location) {
+        match warning {
             InterpolationWarning::Unset(name) => variables::report_unset(name, at, self.findings),
             InterpolationWarning::Differs(part) if self.is_versioned => {
                 let text = format!(
