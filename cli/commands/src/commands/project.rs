@@ -1,5 +1,12 @@
-//! `muster up` and `muster down`: a project with the conventions of Docker Compose. They are a front to
-//! [`stack`](super::stack).
+//! `muster up` and `muster down` deploy and remove a project by the conventions of Docker Compose.
+//!
+//! A project becomes an ordinary stack, so both commands end in [`stack`](super::stack). This module adds what Compose
+//! takes for granted on a single host. `homes` decides where the data of each bind mount lives in the cluster,
+//! `mounts` rewrites the specs for that, and `archives` packs the files that travel with the stack. `takeover` finds
+//! the data of a project that Docker Compose itself has run on a node.
+//!
+//! These modules speak of *sources*. A source is the path of a bind mount as the Compose file writes it, such as
+//! `./data`. It is the same on every machine, although the absolute path that it stands for is not.
 
 mod addresses;
 mod archives;
@@ -41,14 +48,15 @@ pub struct ProjectFlags {
 }
 
 impl ProjectFlags {
+    /// Loads the project's files. Errors in the files go to `findings`; only an unusable name fails the call.
     fn load(
         &self,
         environment: &dyn CommandEnvironment,
         findings: &mut Findings,
     ) -> Result<Project, Error> {
-        self.project_name
-            .iter()
-            .try_for_each(|name| check_name(name))?;
+        if let Some(name) = &self.project_name {
+            check_name(name)?;
+        }
         let request = LoadRequest {
             dialect: Dialect::Compose,
             files: self.file.clone(),
@@ -72,61 +80,63 @@ impl ProjectFlags {
 /// What the cluster has of a project before a deployment.
 #[derive(Clone, Debug, Default)]
 struct ClusterView {
-    found: v1::FindProjectResponse,
-    /// The stack's services.
+    /// The project's pinned volumes, and what each node has of it under Docker Compose.
+    project: v1::FindProjectResponse,
+    /// The specs of the stack's deployed services.
     services: Vec<ServiceSpec>,
-    /// Names of pinned volumes without a stack, such as imported and restored ones. They are listed only if the stack
-    /// is not deployed, or Docker Compose has had it.
-    ownerless: Vec<String>,
+    /// The names of pinned volumes without a stack, such as imported and restored ones. They are listed only if the
+    /// stack is not deployed, or if a node knows containers that Docker Compose has run for it.
+    ownerless_volumes: Vec<String>,
 }
 
 impl ClusterView {
     /// Returns whether the cluster has neither a service nor a volume of the stack.
     fn is_first_deployment(&self) -> bool {
-        self.services.is_empty() && self.found.volumes.is_empty()
+        self.services.is_empty() && self.project.volumes.is_empty()
     }
 
     fn service(&self, name: &str) -> Option<&ServiceSpec> {
         self.services.iter().find(|spec| spec.name == name)
     }
 
+    /// Returns the project's pinned volume with this name. The name of data in a bind mount is its path on the node.
     fn volume(&self, name: &str) -> Option<&PinnedVolume> {
-        self.found.volumes.iter().find(|volume| volume.name == name)
+        self.project
+            .volumes
+            .iter()
+            .find(|volume| volume.name == name)
     }
 
-    fn volume_of(&self, source: &str) -> Option<&PinnedVolume> {
-        let mut volumes = self.found.volumes.iter();
+    /// Returns the pinned volume whose label says that it has the data of this source.
+    fn volume_of_source(&self, source: &str) -> Option<&PinnedVolume> {
+        let mut volumes = self.project.volumes.iter();
         volumes.find(|volume| {
             volume
                 .labels
                 .get(SOURCE_LABEL)
-                .is_some_and(|own| own == source)
+                .is_some_and(|label| label == source)
         })
     }
 
+    /// Returns whether a volume of this name is pinned, either for the project or without a stack.
     fn is_pinned(&self, name: &str) -> bool {
-        self.volume(name).is_some() || self.ownerless.iter().any(|other| other == name)
+        self.volume(name).is_some() || self.ownerless_volumes.iter().any(|volume| volume == name)
     }
 
-    /// Returns whether this command runs on the node that has the data at the path, or will have it.
-    fn is_with(&self, path: &Path) -> bool {
-        let node = self
-            .volume(&path.to_string_lossy())
-            .map(|volume| &volume.node_name)
-            .filter(|name| !name.is_empty());
-        let mut own = self
-            .found
-            .nodes
-            .iter()
-            .filter(|(_, project)| project.has_directory);
-        own.any(|(name, _)| node.is_none_or(|node| node == name))
+    /// Returns whether this command runs on the node that has the data at `path`. If that data has no node yet, any
+    /// node counts.
+    fn is_on_node_of(&self, path: &Path) -> bool {
+        match self.volume(&path.to_string_lossy()) {
+            Some(volume) if !volume.node_name.is_empty() => {
+                let node = self.project.nodes.get(&volume.node_name);
+                node.is_some_and(|node| node.has_directory)
+            }
+            Some(_) | None => self.is_on_node(),
+        }
     }
 
-    /// Returns whether this command runs on a node.
+    /// Returns whether this command runs on a node, which shows in that a node sees the project's directory.
     fn is_on_node(&self) -> bool {
-        self.found
-            .nodes
-            .values()
-            .any(|project| project.has_directory)
+        self.project.nodes.values().any(|node| node.has_directory)
     }
 }

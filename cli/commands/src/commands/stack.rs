@@ -1,4 +1,8 @@
-//! `muster stack …`: whole applications from Compose files.
+//! `muster stack …` deploys, inspects and removes whole applications that Compose files describe.
+//!
+//! This module only dispatches to the subcommands. The client reads the files and builds the images, and the managers
+//! plan each deployment and carry it out. An object belongs to the stack that its namespace label names, so the
+//! commands also see the stacks that Docker's client has deployed.
 
 pub mod allow;
 pub mod build;
@@ -19,7 +23,6 @@ pub mod services;
 mod volume_notes;
 
 use clap::Subcommand;
-use tonic::{Code, Status};
 
 use muster_types::stack::owner;
 
@@ -61,12 +64,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
     }
 }
 
-/// Returns whether the leader or this host's daemon is older than the service for stacks.
-pub(super) fn is_unsupported(status: &Status) -> bool {
-    status.code() == Code::Unimplemented
-}
-
-fn missing(stack: &str) -> Error {
+/// Returns the error for a stack that does not exist.
+fn no_such_stack(stack: &str) -> Error {
     Error::Failed(format!(
         "there is no stack {stack}; `muster stack ls` lists them"
     ))
@@ -77,7 +76,7 @@ async fn services_of(daemon: &Daemon, stack: &str) -> Result<Vec<Service>, Error
     let mut services = objects::services(daemon).await?;
     services.retain(|service| owner(&service.spec.labels) == Some(stack));
     if services.is_empty() {
-        return Err(missing(stack));
+        return Err(no_such_stack(stack));
     }
     Ok(services)
 }

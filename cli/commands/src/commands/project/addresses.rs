@@ -1,4 +1,5 @@
-//! The last lines of `muster up`: the warnings of tasks, and the addresses at which the application answers.
+//! Prints the last lines of `muster up`: the warnings of the stack's tasks, and the addresses at which its services can
+//! be reached. An address is printed only if a task of its service is running.
 
 use std::{
     collections::BTreeSet,
@@ -36,62 +37,58 @@ pub(super) async fn print(
 ) -> Result<(), Error> {
     let mut services = objects::services(daemon).await?;
     services.retain(|service| owner(&service.spec.labels) == Some(stack));
-    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
-    let tasks = stream::iter(&services).map(|service| {
+    services.sort_by(|left, right| left.spec.name.cmp(&right.spec.name));
+    let task_requests = stream::iter(&services).map(|service| {
         daemon.tasks(v1::ListTasksRequest {
             service_id: service.id.clone(),
             node_id: String::new(),
         })
     });
-    let (tasks, nodes) = tokio::try_join!(
-        tasks.buffered(REQUESTS_MAX).try_collect::<Vec<_>>(),
+    let (task_lists, nodes) = tokio::try_join!(
+        task_requests.buffered(REQUESTS_MAX).try_collect::<Vec<_>>(),
         daemon.nodes()
     )?;
     let mut warnings = BTreeSet::new();
     let mut lines = Vec::new();
-    let mut is_any_silent = false;
-    for (service, tasks) in services.iter().zip(&tasks) {
-        let own: Vec<_> = tasks
-            .iter()
-            .filter(|task| {
-                let is_current = task.template_version == service.template_version;
-                task.is_active() || is_current && task.status.state == TaskState::Complete
-            })
-            .collect();
-        for warning in own
-            .iter()
-            .filter_map(|task| task.warning()?.strip_prefix(TaskStatus::WARNING))
-        {
-            warnings.insert(format!(
-                "service {}: {}",
-                service.spec.name,
-                one_line(warning)
-            ));
-        }
+    let mut has_any_address = false;
+    for (service, tasks) in services.iter().zip(&task_lists) {
         let name = &service.spec.name;
-        let addresses = addresses(service, &own, &nodes);
-        if own
+        let current_tasks: Vec<_> = tasks
             .iter()
-            .any(|task| task.status.state == TaskState::Running)
-        {
-            lines.extend(
-                addresses
-                    .iter()
-                    .map(|address| format!("{name} is published at {address}")),
-            );
-        } else if !addresses.is_empty() {
-            is_any_silent = true;
+            .filter(|task| is_current(task, service))
+            .collect();
+        for task in &current_tasks {
+            if let Some(message) = task.warning()
+                && let Some(warning) = message.strip_prefix(TaskStatus::WARNING)
+            {
+                warnings.insert(format!("service {name}: {}", one_line(warning)));
+            }
+        }
+        let addresses = addresses(service, &current_tasks, &nodes);
+        if addresses.is_empty() {
+            continue;
+        }
+        has_any_address = true;
+        let is_running = current_tasks
+            .iter()
+            .any(|task| task.status.state == TaskState::Running);
+        if is_running {
+            for address in &addresses {
+                lines.push(format!("{name} is published at {address}"));
+            }
+        } else {
             warnings.insert(format!(
                 "service {name} has a port or a route, but no task runs; see `muster service ps {name}`, and start it \
                  with `muster service restart {name}`"
             ));
         }
     }
-    context.out.warn(&warnings.into_iter().collect::<Vec<_>>());
+    let warnings: Vec<String> = warnings.into_iter().collect();
+    context.out.warn(&warnings);
     if is_quiet {
         return Ok(());
     }
-    if lines.is_empty() && !is_any_silent {
+    if !has_any_address {
         context.out.note(
             "no service has a published port or a route; `muster port-forward` reaches the others",
         );
@@ -99,72 +96,88 @@ pub(super) async fn print(
     lines.iter().try_for_each(|line| context.out.line(line))
 }
 
+/// Returns whether the task is active, or has completed with the service's current template.
+fn is_current(task: &Task, service: &Service) -> bool {
+    let has_current_template = task.template_version == service.template_version;
+    task.is_active() || (has_current_template && task.status.state == TaskState::Complete)
+}
+
+/// Returns the addresses of a service: its routes, then its ingress ports, then the host ports of its tasks.
 fn addresses(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Vec<String> {
-    let routes = service
-        .spec
-        .endpoint
-        .routes
-        .iter()
-        .filter(|route| route.redirect.is_none());
-    let mut all: Vec<_> = routes
-        .map(|route| {
+    let mut addresses = Vec::new();
+    for route in &service.spec.endpoint.routes {
+        if route.redirect.is_none() {
             let scheme = if route.tls == TlsMode::Off {
                 "http"
             } else {
                 "https"
             };
-            format!("{scheme}://{}{}", route.host, route.path)
-        })
-        .collect();
-    let ready = || nodes.iter().filter(|node| node.state == NodeState::Ready);
-    for port in service
-        .ports
-        .iter()
-        .filter(|port| port.mode == PublishMode::Ingress)
-    {
-        let is_open = |node: &&Node| {
-            node.closed_ports
-                .iter()
-                .all(|closed| closed.port != port.published)
-        };
-        let place = match port.host_ip.filter(|ip| !ip.is_unspecified()) {
-            Some(ip) if ip.is_loopback() => ", on each node itself",
-            None if nodes.len() > 1 => ", and at that port of every other node",
-            Some(ip) if !ready().any(|node| node.address.starts_with(&format!("{ip}:"))) => {
-                ", if a node has this address"
-            }
-            Some(_) | None => "",
-        };
-        all.extend(
-            ready()
-                .find(is_open)
-                .map(|node| format!("{}{place}", address(port, node))),
-        );
-    }
-    for task in tasks.iter().filter(|task| task.is_active()) {
-        let Some(node) = ready().find(|node| task.node_id.as_ref() == Some(&node.id)) else {
-            continue;
-        };
-        let ports = task.host_ports.iter().filter(|port| port.published != 0);
-        all.extend(
-            ports.map(|port| format!("{}, on node {}", address(port, node), node.hostname())),
-        );
-        if service.spec.task.container.options.host_network {
-            all.push(format!("its own ports of node {}", node.hostname()));
+            addresses.push(format!("{scheme}://{}{}", route.host, route.path));
         }
     }
-    all
+    for port in &service.ports {
+        if port.mode == PublishMode::Ingress {
+            addresses.extend(ingress_address(port, nodes));
+        }
+    }
+    for task in tasks.iter().filter(|task| task.is_active()) {
+        let Some(node) = ready_nodes(nodes).find(|node| task.node_id.as_ref() == Some(&node.id))
+        else {
+            continue;
+        };
+        for port in task.host_ports.iter().filter(|port| port.published != 0) {
+            addresses.push(format!(
+                "{}, on node {}",
+                port_address(port, node),
+                node.hostname()
+            ));
+        }
+        if service.spec.task.container.options.host_network {
+            addresses.push(format!("its own ports of node {}", node.hostname()));
+        }
+    }
+    addresses
 }
 
-fn address(port: &PortConfig, node: &Node) -> String {
-    let of_node = node
-        .address
-        .rsplit_once(':')
-        .map_or(node.hostname(), |(host, _)| host);
-    let at = |ip: IpAddr| SocketAddr::new(ip, port.published).to_string();
-    let address = port
-        .host_ip
-        .filter(|ip| !ip.is_unspecified())
-        .map_or_else(|| format!("{of_node}:{}", port.published), at);
+fn ready_nodes(nodes: &[Node]) -> impl Iterator<Item = &Node> {
+    nodes.iter().filter(|node| node.state == NodeState::Ready)
+}
+
+/// Returns the address of an ingress port on the first ready node that has opened it, and says where else it is open.
+fn ingress_address(port: &PortConfig, nodes: &[Node]) -> Option<String> {
+    let is_open = |node: &&Node| {
+        node.closed_ports
+            .iter()
+            .all(|closed| closed.port != port.published)
+    };
+    let node = ready_nodes(nodes).find(is_open)?;
+    let remark = match bound_ip(port) {
+        Some(ip) if ip.is_loopback() => ", on each node itself",
+        None if nodes.len() > 1 => ", and at that port of every other node",
+        Some(ip) if !ready_nodes(nodes).any(|node| node.address.starts_with(&format!("{ip}:"))) => {
+            ", if a node has this address"
+        }
+        Some(_) | None => "",
+    };
+    Some(format!("{}{remark}", port_address(port, node)))
+}
+
+/// Returns the only IP address on which the port is published, or `None` if it is published on all.
+fn bound_ip(port: &PortConfig) -> Option<IpAddr> {
+    port.host_ip.filter(|ip| !ip.is_unspecified())
+}
+
+/// Returns a string like `10.0.0.1:8080 (port 80/tcp)`.
+fn port_address(port: &PortConfig, node: &Node) -> String {
+    let address = match bound_ip(port) {
+        Some(ip) => SocketAddr::new(ip, port.published).to_string(),
+        None => {
+            let host = node
+                .address
+                .rsplit_once(':')
+                .map_or(node.hostname(), |(host, _)| host);
+            format!("{host}:{}", port.published)
+        }
+    };
     format!("{address} (port {}/{})", port.target, port.protocol)
 }

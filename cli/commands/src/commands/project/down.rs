@@ -1,4 +1,7 @@
-//! `muster down`.
+//! `muster down` removes the stack of the Compose project in the current directory.
+//!
+//! The Compose files are read only to find the stack's name and the context that it belongs to. The removal itself is
+//! that of `muster stack rm`, which removes no volume.
 
 use muster_compose::{Findings, Severity};
 use muster_proto::v1;
@@ -9,7 +12,8 @@ use muster_types::{
 
 use super::{ProjectFlags, included_names};
 use crate::{
-    commands::stack::{deploy::check_context, files::usable, is_unsupported, rm},
+    commands::stack::{deploy::check_context, files::usable, objects, rm},
+    connect::Daemon,
     context::Context,
     error::Error,
 };
@@ -45,65 +49,45 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let mut findings = Findings::default();
     let project = args.project.load(context.environment, &mut findings)?;
-    // Whatever cannot be read may have another name in it.
+    // The part of the files that cannot be read may give the stack another name.
     if args.project.project_name.is_none()
         && findings.has_errors()
         && !has_error_in_context(&findings)
     {
-        let next = |error| Error::Failed(format!("{error}, or name the stack with -p"));
-        return usable(&findings, context.out).map_err(next);
+        let add_advice = |error| Error::Failed(format!("{error}, or name the stack with -p"));
+        return usable(&findings, context.out).map_err(add_advice);
     }
-    let declared = project.stack(&project.compose_name, &mut findings);
+    let declared_stack = project.stack(&project.compose_name, &mut findings);
     // The context keeps this command from the wrong cluster, also with -p.
     if has_error_in_context(&findings) {
         return usable(&findings, context.out);
     }
-    check_context(&declared, context)?;
+    check_context(&declared_stack, context)?;
     let daemon = context.connect().await?;
-    included_names::check_down(&project, &declared, &daemon).await?;
+    included_names::check_down(&project, &declared_stack, &daemon).await?;
     let stack = project.compose_name;
-    let objects = rm::describe(&stack, &daemon).await?;
-    if args.dry_run && !objects.is_empty() {
-        return objects
-            .iter()
-            .try_for_each(|object| context.out.line(format_args!("remove {object}")));
-    }
-    if objects.is_empty() {
-        // Lists leave out the stacks that a token does not apply to. This call is denied for them.
+    let descriptions = rm::describe(&stack, &daemon).await?;
+    if descriptions.is_empty() {
+        // Lists leave out the stacks that a token does not apply to, so the stack may exist all the same. This call is
+        // denied for such a stack, and the command then reports that instead of a success.
         let request = v1::FindProjectRequest {
             stack: stack.clone(),
             ..Default::default()
         };
-        if let Err(status) = daemon.stacks().find_project(request).await
-            && !is_unsupported(&status)
-        {
-            return Err(status.into());
-        }
+        daemon.stacks().find_project(request).await?;
         context.out.note(format_args!(
             "stack {stack} is not deployed, so there is nothing to remove"
         ));
         return Ok(());
     }
+    if args.dry_run {
+        for description in &descriptions {
+            context.out.line(format_args!("remove {description}"))?;
+        }
+        return Ok(());
+    }
     if context.host.socket().is_none() {
-        let services = crate::commands::stack::objects::services(&daemon).await?;
-        let mut specs = services.iter().map(|service| &service.spec);
-        let has_routes = specs.any(|spec| {
-            owner(&spec.labels) == Some(&stack)
-                && (!spec.endpoint.routes.is_empty() || spec.enables_traefik())
-        });
-        let loss = has_routes.then(|| Loss {
-            kind: LossKind::RemoveSite,
-            description: format!(
-                "stack {stack} serves routes in a remote cluster, and no rollback undoes its removal; check the \
-                 context and -p"
-            ),
-            owner: None,
-        });
-        context
-            .host
-            .consent
-            .require(loss.into_iter().collect::<Vec<_>>(), context.out)
-            .await?;
+        confirm_remote_removal(&stack, &daemon, context).await?;
     }
     rm::run(
         rm::Args {
@@ -118,6 +102,34 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Requires the user's consent if the stack serves routes. In a remote cluster, it may be a site in production.
+async fn confirm_remote_removal(
+    stack: &str,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let services = objects::services(daemon).await?;
+    let has_routes = services
+        .iter()
+        .map(|service| &service.spec)
+        .filter(|spec| owner(&spec.labels) == Some(stack))
+        .any(|spec| !spec.endpoint.routes.is_empty() || spec.enables_traefik());
+    let mut losses = Vec::new();
+    if has_routes {
+        losses.push(Loss {
+            kind: LossKind::RemoveSite,
+            description: format!(
+                "stack {stack} serves routes in a remote cluster, and no rollback undoes its removal; check the \
+                 context and -p"
+            ),
+            owner: None,
+        });
+    }
+    context.host.consent.require(losses, context.out).await?;
+    Ok(())
+}
+
+/// Returns whether the key `x-muster.context` of the files has an error.
 fn has_error_in_context(findings: &Findings) -> bool {
     findings
         .list()

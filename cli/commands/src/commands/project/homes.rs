@@ -1,8 +1,20 @@
-//! Decides where the data of each source of a project is in the cluster.
+//! Decides where the data of a project's bind mounts lives in the cluster. `mounts` then rewrites the specs for that.
 //!
-//! A source that some service writes to is data, and so is everything below it. Its home is, in this order: the one
-//! that it has had before; the path at which Docker Compose has it; the home of a source above it; its own path if this
-//! command runs on a node; or else a volume. Any other source is sent as read-only files.
+//! A *source* is the path of a bind mount as the Compose file writes it, such as `./data`. A source that some service
+//! writes to is *data*, and so is everything below it. The place of such data is its *home*: a path on one node, or a
+//! volume. The first of these rules that applies chooses the home:
+//!
+//! 1. Data keeps the home that it has had in an earlier deployment.
+//! 2. Data that Docker Compose has on a node stays at its path there.
+//! 3. A source below another one shares the home of that one.
+//! 4. If this command runs on a node, the data stays at its own path.
+//! 5. Anything else gets a volume.
+//!
+//! A small text file is an exception to rules 2 and 4. It gets a volume, unless it differs from the file that Docker
+//! Compose has used. If the cluster may have the data somewhere else, the decision fails instead of starting empty.
+//!
+//! A source that no service writes to needs no home, because it is sent as read-only files. This module reads the local
+//! file system, but changes nothing.
 
 use std::{
     collections::BTreeMap,
@@ -12,12 +24,13 @@ use std::{
 };
 
 use muster_archive::tree::{Tree, TreeBudget, is_binary};
-use muster_compose::{Stack, canonical::FileContext};
+use muster_compose::{Stack, canonical::FileContext, stack::ProjectMount};
 use muster_proto::v1::compose_project::{self, mount::Source};
 use muster_types::{
     host_storage::is_path,
     mount::{Mount, MountSource},
     project::{FILE_BYTES_MAX, FILES_LABEL, SOURCE_LABEL, source_label, word},
+    service::ServiceSpec,
     volume::{SCOPE_NODE, scope_label},
 };
 use ring::digest::{SHA256, digest};
@@ -27,6 +40,7 @@ use super::ClusterView;
 /// Files that only keep a directory in Git, or that a file manager has left.
 const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
 
+/// The place in the cluster that has the data of a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Home {
     /// A path of the node that has the data.
@@ -37,16 +51,19 @@ pub(super) enum Home {
     },
 }
 
+/// What a volume receives from the machine that deploys the project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VolumeContent {
-    /// It never gets files of the project.
+    /// The volume never receives files of the project.
     Data,
-    /// It gets the files of the directory, and their changes.
+    /// The volume receives the files of a directory, and later their changes.
     Directory,
+    /// The volume receives a single file, and later its changes.
     File,
 }
 
 impl VolumeContent {
+    /// Returns the value of the volume's [`FILES_LABEL`].
     pub(super) fn label(self) -> Option<&'static str> {
         match self {
             Self::Data => None,
@@ -55,11 +72,11 @@ impl VolumeContent {
         }
     }
 
-    fn of(labels: &BTreeMap<String, String>) -> Self {
+    fn from_labels(labels: &BTreeMap<String, String>) -> Self {
         let label = labels.get(FILES_LABEL).map(String::as_str);
         [Self::Directory, Self::File]
             .into_iter()
-            .find(|one| one.label() == label)
+            .find(|content| content.label() == label)
             .unwrap_or(Self::Data)
     }
 }
@@ -68,7 +85,9 @@ impl VolumeContent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LocalState {
     Missing,
+    /// A directory with nothing but [`PLACEHOLDERS`] in it.
     Empty,
+    /// A directory with files, or a path that cannot be inspected.
     Directory,
     File,
     /// A socket, a pipe or a device.
@@ -77,18 +96,12 @@ pub(super) enum LocalState {
 
 impl LocalState {
     pub(super) fn of(path: &Path) -> Self {
-        let is_placeholder =
-            |entry: fs::DirEntry| PLACEHOLDERS.iter().any(|name| entry.file_name() == *name);
         match fs::metadata(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::Missing,
-            Ok(found) if found.is_file() => Self::File,
-            Ok(found) if !found.is_dir() => Self::Special,
-            _ if fs::read_dir(path)
-                .is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(is_placeholder))) =>
-            {
-                Self::Empty
-            }
-            // Whoever reads it reports the error.
+            Ok(metadata) if metadata.is_file() => Self::File,
+            Ok(metadata) if !metadata.is_dir() => Self::Special,
+            _ if has_only_placeholders(path) => Self::Empty,
+            // An error occurs again when the directory is read, and is reported then.
             Ok(_) | Err(_) => Self::Directory,
         }
     }
@@ -98,6 +111,15 @@ impl LocalState {
     }
 }
 
+fn has_only_placeholders(dir: &Path) -> bool {
+    let Ok(mut entries) = fs::read_dir(dir) else {
+        return false;
+    };
+    let is_placeholder =
+        |entry: fs::DirEntry| PLACEHOLDERS.iter().any(|name| entry.file_name() == *name);
+    entries.all(|entry| entry.is_ok_and(is_placeholder))
+}
+
 /// A source with a home of its own.
 #[derive(Clone, Debug)]
 pub(super) struct HomedSource {
@@ -105,198 +127,235 @@ pub(super) struct HomedSource {
     pub(super) home: Home,
 }
 
-/// By the paths on this machine.
+/// The sources that have homes, by their absolute paths on this machine. Such a path is called the *root* of its home.
 pub(super) type Homes = BTreeMap<PathBuf, HomedSource>;
 
-/// Returns the source at or above the path that has a home.
+/// Returns the root and the home of the nearest source at or above the path.
 pub(super) fn nearest<'a>(homes: &'a Homes, path: &Path) -> Option<(&'a PathBuf, &'a HomedSource)> {
     path.ancestors()
-        .find_map(|above| homes.get_key_value(above))
+        .find_map(|ancestor| homes.get_key_value(ancestor))
 }
 
+/// The inputs of the decision about homes.
 pub(super) struct HomeFinder<'a> {
+    /// The stack as its files describe it, before any mount is rewritten.
     pub(super) stack: &'a Stack,
+    /// Turns a source into its absolute path on this machine.
     pub(super) origin: &'a FileContext,
     pub(super) cluster: &'a ClusterView,
 }
 
 impl HomeFinder<'_> {
-    /// Returns the homes of all data. The error is the path of a source and the reason why it can have none.
-    pub(super) fn data(&self) -> Result<Homes, (PathBuf, String)> {
-        let mounts = &self.stack.project_mounts;
-        let sources: BTreeMap<&Path, &str> = mounts
+    /// Returns the homes of all data. The error has the path of a source, and the reason why it cannot get a home.
+    pub(super) fn data_homes(&self) -> Result<Homes, (PathBuf, String)> {
+        let sources: BTreeMap<&Path, &str> = self
+            .stack
+            .project_mounts
             .iter()
-            .map(|one| (&*one.path, &*one.source))
+            .map(|mount| (mount.path.as_path(), mount.source.as_str()))
             .collect();
-        let known = self.known();
+        let recorded_homes = self.recorded_homes();
         let mut homes = Homes::new();
-        // A directory comes before everything in it.
+        // The map is sorted, so a directory comes before everything in it.
         for (path, source) in sources {
-            let is_data = mounts
-                .iter()
-                .any(|one| !one.read_only && path.starts_with(&one.path));
             let local = LocalState::of(path);
-            let above = nearest(&homes, path).map(|(above, _)| above.clone());
-            if !is_data || local == LocalState::Special {
+            if !self.is_data(path) || local == LocalState::Special {
                 continue;
             }
-            let earlier = nearest(&known, path)
-                .filter(|(root, _)| above.as_ref().is_none_or(|above| !above.starts_with(root)));
-            let home = match (
-                earlier,
-                self.unlabelled(source, path),
-                self.of_compose(source),
-            ) {
-                (Some((root, earlier)), _, _) => {
-                    homes.insert(root.clone(), earlier.clone());
-                    continue;
-                }
-                (None, Some(home), _) => home,
-                (None, None, Some((there, mount)))
-                    if above.is_none() && self.is_same_text(path, &there, mount) =>
-                {
-                    self.new_volume(source, local)
-                }
-                (None, None, Some((there, _))) if can_be_pinned(&there) => Home::InPlace(there),
-                (None, None, Some((there, _))) if !self.cluster.is_on_node() => {
-                    let text = format!(
-                        "Docker Compose has its data in {}, where the cluster keeps none; run `muster up` once on that \
-                         node, which copies it",
-                        there.display()
-                    );
-                    return Err((path.to_owned(), text));
-                }
-                (None, None, _) if above.is_some() => continue,
-                (None, None, _) if self.candidate(source).is_some() => {
-                    let there = self.candidate(source).unwrap_or_default();
-                    let text = format!(
-                        "the cluster has data in {there}, which may be that of {source}; write that path here, or run \
-                         `muster volume rm {there}`, which leaves its files alone"
-                    );
-                    return Err((path.to_owned(), text));
-                }
-                (None, None, _) if self.stays(path) => Home::InPlace(path.to_owned()),
-                (None, None, _) => self.new_volume(source, local),
-            };
-            homes.insert(
-                path.to_owned(),
-                HomedSource {
-                    source: source.to_owned(),
-                    home,
-                },
-            );
+            let enclosing_root = nearest(&homes, path).map(|(root, _)| root.clone());
+            // A recorded home counts only if it is nearer than the home that encloses the source by now.
+            if let Some((root, recorded)) = nearest(&recorded_homes, path)
+                && enclosing_root
+                    .as_ref()
+                    .is_none_or(|enclosing| !enclosing.starts_with(root))
+            {
+                homes.insert(root.clone(), recorded.clone());
+                continue;
+            }
+            let home = self
+                .choose_home(source, path, local, enclosing_root.is_some())
+                .map_err(|message| (path.to_owned(), message))?;
+            if let Some(home) = home {
+                let source = source.to_owned();
+                homes.insert(path.to_owned(), HomedSource { source, home });
+            }
         }
-        // The file may mount only a directory above them by now.
-        let is_inside = |root: &Path| {
-            mounts
-                .iter()
-                .any(|one| !one.read_only && root.starts_with(&one.path))
-        };
-        homes.extend(known.into_iter().filter(|(root, _)| is_inside(root)));
+        // Data keeps its home even if the files now mount only a directory above it.
+        for (root, recorded) in recorded_homes {
+            if self.is_data(&root) {
+                homes.insert(root, recorded);
+            }
+        }
         Ok(homes)
     }
 
-    /// Returns the home that a source has had, also if nothing writes to it now.
-    pub(super) fn former(&self, source: &str, path: &Path) -> Option<(PathBuf, HomedSource)> {
-        let of_compose = || {
-            let there = self
-                .of_compose(source)
-                .map(|(there, _)| there)
-                .filter(|there| can_be_pinned(there))?;
-            Some((
-                path.to_owned(),
-                HomedSource {
-                    source: source.to_owned(),
-                    home: Home::InPlace(there),
-                },
-            ))
-        };
-        nearest(&self.known(), path)
-            .map(|(root, known)| (root.clone(), known.clone()))
-            .or_else(of_compose)
+    /// Returns whether a service has a writable mount of the path, or of a directory above it.
+    fn is_data(&self, path: &Path) -> bool {
+        let mut mounts = self.stack.project_mounts.iter();
+        mounts.any(|mount| !mount.read_only && path.starts_with(&mount.path))
     }
 
-    /// Fails if the project may have been copied or moved on its node while it was down. `there` is the data's home.
+    /// Chooses the home of data for which no label records one. `is_enclosed` says that a source above it has a home.
+    /// Returns `None` if the data shares that home.
+    fn choose_home(
+        &self,
+        source: &str,
+        path: &Path,
+        local: LocalState,
+        is_enclosed: bool,
+    ) -> Result<Option<Home>, String> {
+        if let Some(home) = self.unlabelled_home(source, path) {
+            return Ok(Some(home));
+        }
+        if let Some((node_path, compose_mount)) = self.compose_mount(source) {
+            if !is_enclosed && self.is_same_text(path, &node_path, compose_mount) {
+                return Ok(Some(self.new_volume(source, local)));
+            }
+            if can_be_pinned(&node_path) {
+                return Ok(Some(Home::InPlace(node_path)));
+            }
+            if !self.cluster.is_on_node() {
+                return Err(format!(
+                    "Docker Compose has its data in {}, where the cluster keeps none; run `muster up` once on that \
+                     node, which copies it",
+                    node_path.display()
+                ));
+            }
+        }
+        if is_enclosed {
+            return Ok(None);
+        }
+        if let Some(node_path) = self.similar_pinned_path(source) {
+            return Err(format!(
+                "the cluster has data in {node_path}, which may be that of {source}; write that path here, or run \
+                 `muster volume rm {node_path}`, which leaves its files alone"
+            ));
+        }
+        if self.can_stay_in_place(path) {
+            return Ok(Some(Home::InPlace(path.to_owned())));
+        }
+        Ok(Some(self.new_volume(source, local)))
+    }
+
+    /// Returns the root and the home that a source has had in an earlier deployment or under Docker Compose. It does
+    /// not matter whether a service writes to the source now.
+    pub(super) fn former_home(&self, source: &str, path: &Path) -> Option<(PathBuf, HomedSource)> {
+        let recorded_homes = self.recorded_homes();
+        if let Some((root, recorded)) = nearest(&recorded_homes, path) {
+            return Some((root.clone(), recorded.clone()));
+        }
+        let (node_path, _) = self.compose_mount(source)?;
+        if !can_be_pinned(&node_path) {
+            return None;
+        }
+        let homed_source = HomedSource {
+            source: source.to_owned(),
+            home: Home::InPlace(node_path),
+        };
+        Some((path.to_owned(), homed_source))
+    }
+
+    /// Fails if the project may have been copied or moved on its node while it was down. The source then has files at
+    /// `path`, while its home is the different directory `node_path`, and only the user knows which of them is current.
     pub(super) fn check_is_no_copy(
         &self,
         source: &str,
         path: &Path,
-        there: &Path,
+        node_path: &Path,
     ) -> Result<(), String> {
-        let identity = |path: &Path| {
-            fs::metadata(path)
-                .ok()
-                .map(|found| (found.dev(), found.ino()))
-        };
-        let is_pinned = self.cluster.is_pinned(&there.to_string_lossy());
+        let is_pinned = self.cluster.is_pinned(&node_path.to_string_lossy());
         let is_copy = self.cluster.services.is_empty()
-            && self.cluster.is_with(there)
-            && (is_pinned || there.exists())
+            && self.cluster.is_on_node_of(node_path)
+            && (is_pinned || node_path.exists())
             && LocalState::of(path).has_files()
-            && identity(path) != identity(there);
+            && file_identity(path) != file_identity(node_path);
         if !is_copy {
             return Ok(());
         }
         let unpin = format!(
             "run `muster volume rm {}`, which deletes no file",
-            there.display()
+            node_path.display()
         );
         let choose = format!("to continue there, rename {source}; to continue here,");
-        let next = match (there.exists(), is_pinned) {
+        let next_step = match (node_path.exists(), is_pinned) {
             (true, true) => format!("{choose} {unpin}, and rename that path"),
             (true, false) => format!("{choose} rename that path"),
             (false, _) => format!("if you have moved it here, {unpin}"),
         };
         Err(format!(
-            "{source} has files here, but the project's data was in {} on this node; {next}",
-            there.display()
+            "{source} has files here, but the project's data was in {} on this node; {next_step}",
+            node_path.display()
         ))
     }
 
-    /// Returns whether a service of the stack reads the source on its node, and none writes to it.
+    /// Returns whether a deployed service reads the source at its path on a node, and none writes to it there.
     pub(super) fn is_read_in_place(&self, source: &str) -> bool {
-        let mounts = self.cluster.services.iter().flat_map(|spec| {
-            let is_of = move |mount: &&Mount| {
-                mount
-                    .bind_source()
-                    .and_then(|path| spec.labels.get(&source_label(path)))
-                    .is_some_and(|own| own == source)
-            };
-            spec.task.container.mounts.iter().filter(is_of)
-        });
-        mounts.map(|mount| mount.read_only).min() == Some(true)
+        let mut has_reader = false;
+        for spec in &self.cluster.services {
+            for mount in &spec.task.container.mounts {
+                if labelled_source(spec, mount) != Some(source) {
+                    continue;
+                }
+                if !mount.read_only {
+                    return false;
+                }
+                has_reader = true;
+            }
+        }
+        has_reader
     }
 
-    /// Returns whether each node has its own data of the source, because all of its writers say so.
+    /// Returns whether each node has its own data at `root`. That is so if the data has writers, and each of them is a
+    /// global service or declares that scope in a label.
     pub(super) fn is_per_node(&self, root: &Path) -> bool {
-        let writers = self
-            .stack
-            .project_mounts
-            .iter()
-            .filter(|one| !one.read_only && one.path.starts_with(root));
-        let says_so = writers.filter_map(|one| {
-            let spec = &self.stack.services.get(&one.service)?.spec;
-            let scope = spec.labels.get(&scope_label(&one.path.to_string_lossy()));
-            Some(spec.mode.is_global() || scope.is_some_and(|scope| scope == SCOPE_NODE))
-        });
-        says_so.min() == Some(true)
+        let mut has_writer = false;
+        for mount in &self.stack.project_mounts {
+            if mount.read_only || !mount.path.starts_with(root) {
+                continue;
+            }
+            let Some(service) = self.stack.services.get(&mount.service) else {
+                continue;
+            };
+            let scope = service
+                .spec
+                .labels
+                .get(&scope_label(&mount.path.to_string_lossy()));
+            let is_per_node =
+                service.spec.mode.is_global() || scope.is_some_and(|scope| scope == SCOPE_NODE);
+            if !is_per_node {
+                return false;
+            }
+            has_writer = true;
+        }
+        has_writer
     }
 
-    /// A file of text is most often configuration. In a volume, it gets the changes from every machine.
-    fn stays(&self, path: &Path) -> bool {
+    /// Returns whether new data can have its home at its path on this machine. A small text file cannot. It is most
+    /// often configuration, and only in a volume does it receive the changes from every machine that deploys the
+    /// project.
+    fn can_stay_in_place(&self, path: &Path) -> bool {
         self.cluster.is_on_node()
             && can_be_pinned(path)
             && !self.is_per_node(path)
             && small_text(path).is_none()
     }
 
-    /// Returns whether a file of text equals the node's file at `there`. A source without a container has no target
-    /// and no digest.
-    fn is_same_text(&self, path: &Path, there: &Path, mount: &compose_project::Mount) -> bool {
-        small_text(path).is_some_and(|content| {
-            there == path && mount.target.is_empty() && self.cluster.is_with(path)
-                || digest(&SHA256, &content).as_ref() == mount.digest
-        })
+    /// Returns whether `path` is a small text file that equals the file at `node_path`, which Docker Compose has used.
+    fn is_same_text(
+        &self,
+        path: &Path,
+        node_path: &Path,
+        compose_mount: &compose_project::Mount,
+    ) -> bool {
+        let Some(content) = small_text(path) else {
+            return false;
+        };
+        // If the node has not seen the container, the mount has no target and no digest. The files are then known to
+        // be equal only if they are the same file.
+        let is_same_file = node_path == path
+            && compose_mount.target.is_empty()
+            && self.cluster.is_on_node_of(path);
+        is_same_file || digest(&SHA256, &content).as_ref() == compose_mount.digest
     }
 
     fn volume_name(&self, source: &str) -> String {
@@ -313,164 +372,195 @@ impl HomeFinder<'_> {
         Home::Volume { name, content }
     }
 
-    /// Returns the homes that the labels of volumes and services name.
-    fn known(&self) -> Homes {
+    /// Returns the homes that earlier deployments have recorded in the labels of volumes and services.
+    fn recorded_homes(&self) -> Homes {
         let mut homes = Homes::new();
-        let mut add = |source: Option<&String>, name: &str, labels: &BTreeMap<String, String>| {
-            // The others are volumes without a name.
-            let Some(source) = source
-                .filter(|source| source.starts_with(['.', '~']))
-                .cloned()
-            else {
-                return;
-            };
-            let home = if is_path(name) {
-                Home::InPlace(name.into())
-            } else {
-                Home::Volume {
-                    name: name.to_owned(),
-                    content: VolumeContent::of(labels),
-                }
-            };
-            homes.insert(self.origin.path(&source), HomedSource { source, home });
-        };
-        for volume in &self.cluster.found.volumes {
-            add(
-                volume.labels.get(SOURCE_LABEL),
-                &volume.name,
-                &volume.labels,
-            );
+        for volume in &self.cluster.project.volumes {
+            let source = volume.labels.get(SOURCE_LABEL);
+            homes.extend(self.recorded_home(source, &volume.name, &volume.labels));
         }
         for spec in &self.cluster.services {
             for mount in &spec.task.container.mounts {
-                match &mount.source {
+                let home = match &mount.source {
                     MountSource::Volume { name, options } => {
-                        add(mount.project_source(), name, &options.labels)
+                        self.recorded_home(mount.project_source(), name, &options.labels)
                     }
                     MountSource::Bind { path, .. } => {
-                        add(spec.labels.get(&source_label(path)), path, &spec.labels)
+                        self.recorded_home(spec.labels.get(&source_label(path)), path, &spec.labels)
                     }
-                    MountSource::Tmpfs { .. } => {}
-                }
+                    MountSource::Tmpfs { .. } => None,
+                };
+                homes.extend(home);
             }
         }
         homes
     }
 
-    /// Returns a volume that was imported or restored for the source, or its path under `stack deploy`.
-    fn unlabelled(&self, source: &str, path: &Path) -> Option<Home> {
-        if self.cluster.volume(&self.volume_name(source)).is_some() {
-            let fits = || Tree::read(path, &[], &mut TreeBudget::default()).is_ok();
-            let local =
-                Some(LocalState::of(path)).filter(|local| *local == LocalState::File || fits());
-            return Some(self.new_volume(source, local.unwrap_or(LocalState::Missing)));
+    /// Returns the root and the home of the `source` that a label names. `name` is the name of a volume, or a path on a
+    /// node.
+    fn recorded_home(
+        &self,
+        source: Option<&String>,
+        name: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Option<(PathBuf, HomedSource)> {
+        let source = source?.clone();
+        // Any other source stands for a volume without a name, and not for a path of the project.
+        if !source.starts_with(['.', '~']) {
+            return None;
         }
-        let mut own = self
-            .stack
-            .project_mounts
-            .iter()
-            .filter(|one| one.path == path);
-        let of_stack = own.find_map(|one| {
-            let deployed = self
-                .cluster
-                .service(&self.stack.services.get(&one.service)?.spec.name)?;
-            let mount = deployed
-                .task
-                .container
-                .mounts
-                .iter()
-                .find(|mount| mount.is_at(&one.target))?;
-            let there = mount
-                .bind_source()
-                .filter(|there| !deployed.labels.contains_key(&source_label(there)))?;
-            let is_same = Path::new(there).ends_with(tail(source)) && !deployed.task.is_lenient;
-            (is_same && can_be_pinned(there.as_ref())).then_some(Path::new(there))
-        });
-        let same = self
-            .cluster
-            .is_pinned(&path.to_string_lossy())
-            .then_some(path);
-        of_stack
-            .or(same)
-            .map(|there| Home::InPlace(there.to_owned()))
+        let home = if is_path(name) {
+            Home::InPlace(name.into())
+        } else {
+            Home::Volume {
+                name: name.to_owned(),
+                content: VolumeContent::from_labels(labels),
+            }
+        };
+        let root = self.origin.path(&source);
+        Some((root, HomedSource { source, home }))
     }
 
-    /// Returns a pinned path that may have the source's data, after a `stack rm` or a restore on a new cluster.
-    fn candidate(&self, source: &str) -> Option<&str> {
-        let volumes = self
+    /// Returns the home of data that the cluster has without a label for its source. That is a volume that was imported
+    /// or restored under the right name, a path that `muster stack deploy` has mounted, or the source's own path if it
+    /// is pinned.
+    fn unlabelled_home(&self, source: &str, path: &Path) -> Option<Home> {
+        if self.cluster.volume(&self.volume_name(source)).is_some() {
+            let mut local = LocalState::of(path);
+            // A directory that is unreadable or too large to send counts as missing, so the volume receives no files.
+            if local != LocalState::File
+                && Tree::read(path, &[], &mut TreeBudget::default()).is_err()
+            {
+                local = LocalState::Missing;
+            }
+            return Some(self.new_volume(source, local));
+        }
+        for mount in &self.stack.project_mounts {
+            if mount.path == path
+                && let Some(node_path) = self.path_under_stack_deploy(source, mount)
+            {
+                return Some(Home::InPlace(node_path.to_owned()));
+            }
+        }
+        if self.cluster.is_pinned(&path.to_string_lossy()) {
+            return Some(Home::InPlace(path.to_owned()));
+        }
+        None
+    }
+
+    /// Returns the path on a node that the mount's service has at the same target, if `muster stack deploy` has
+    /// deployed that service, and the path ends like the source.
+    fn path_under_stack_deploy(&self, source: &str, mount: &ProjectMount) -> Option<&Path> {
+        let service = self.stack.services.get(&mount.service)?;
+        let deployed = self.cluster.service(&service.spec.name)?;
+        let mut deployed_mounts = deployed.task.container.mounts.iter();
+        let deployed_mount = deployed_mounts.find(|candidate| candidate.is_at(&mount.target))?;
+        let is_from_up =
+            deployed.task.is_lenient || labelled_source(deployed, deployed_mount).is_some();
+        let node_path = Path::new(deployed_mount.bind_source()?);
+        if is_from_up || !node_path.ends_with(source_suffix(source)) || !can_be_pinned(node_path) {
+            return None;
+        }
+        Some(node_path)
+    }
+
+    /// Returns a pinned path that ends like the source, and so may have its data. Such a path remains after
+    /// `muster stack rm`, and appears after a restore on a new cluster. A path that the stack mounts does not count.
+    fn similar_pinned_path(&self, source: &str) -> Option<&str> {
+        let suffix = source_suffix(source);
+        if !self.cluster.services.is_empty() || suffix.file_name().is_none() {
+            return None;
+        }
+        let stack_volumes = self
             .cluster
-            .found
+            .project
             .volumes
             .iter()
-            .filter(|one| !one.labels.contains_key(SOURCE_LABEL));
-        let in_stack = Path::new(&self.stack.name).join(tail(source));
-        let of_stack = volumes
-            .map(|one| &one.name)
-            .filter(|name| Path::new(name).ends_with(tail(source)));
-        let restored = self
+            .filter(|volume| !volume.labels.contains_key(SOURCE_LABEL))
+            .map(|volume| volume.name.as_str())
+            .filter(|name| Path::new(name).ends_with(suffix));
+        // A volume without a stack must also be in a directory with the stack's name.
+        let suffix_with_stack = Path::new(&self.stack.name).join(suffix);
+        let restored_volumes = self
             .cluster
-            .ownerless
+            .ownerless_volumes
             .iter()
-            .filter(|name| Path::new(name).ends_with(&in_stack));
-        let mounts = self
+            .map(String::as_str)
+            .filter(|name| Path::new(name).ends_with(&suffix_with_stack));
+        let mounted_paths: Vec<&str> = self
             .stack
             .services
             .values()
-            .flat_map(|service| &service.spec.task.container.mounts);
-        let named: Vec<_> = mounts.filter_map(Mount::bind_source).collect();
-        let mut all = of_stack
-            .chain(restored)
-            .map(String::as_str)
-            .filter(|_| self.cluster.services.is_empty());
-        all.find(|name| {
-            is_path(name) && tail(source).file_name().is_some() && !named.contains(name)
-        })
+            .flat_map(|service| &service.spec.task.container.mounts)
+            .filter_map(Mount::bind_source)
+            .collect();
+        let mut candidates = stack_volumes.chain(restored_volumes);
+        candidates.find(|name| is_path(name) && !mounted_paths.contains(name))
     }
 
-    /// Returns the path at which a container of Docker Compose has the source, and that mount.
-    fn of_compose(&self, source: &str) -> Option<(PathBuf, &compose_project::Mount)> {
-        self.cluster.found.nodes.values().find_map(|project| {
-            let there = FileContext {
+    /// Returns the path on a node at which a container of Docker Compose has the source, and the mount of that path.
+    fn compose_mount(&self, source: &str) -> Option<(PathBuf, &compose_project::Mount)> {
+        for project in self.cluster.project.nodes.values() {
+            let node_origin = FileContext {
                 dir: project.working_dir.clone().into(),
                 ..self.origin.clone()
-            }
-            .path(source);
-            let fits = |mount: &compose_project::Mount, path: &Path| {
-                let mut own = self.stack.project_mounts.iter();
-                // The node does not know the user's home directory.
-                if source.starts_with('~') {
-                    path.ends_with(tail(source))
-                        && own.any(|one| one.source == source && one.target == mount.target)
-                } else {
-                    path == there
-                }
             };
-            project
+            let expected_path = node_origin.path(source);
+            for mount in project
                 .containers
                 .iter()
-                .flat_map(|one| &one.mounts)
-                .find_map(|mount| match &mount.source {
-                    Some(Source::Path(path)) if fits(mount, path.as_ref()) => {
-                        Some((path.into(), mount))
-                    }
-                    _ => None,
-                })
-        })
+                .flat_map(|container| &container.mounts)
+            {
+                let Some(Source::Path(node_path)) = &mount.source else {
+                    continue;
+                };
+                let node_path = Path::new(node_path);
+                let is_match = if source.starts_with('~') {
+                    // The home directory of Docker Compose's user is unknown, so the target has to match instead.
+                    node_path.ends_with(source_suffix(source))
+                        && self.mounts_source_at(source, &mount.target)
+                } else {
+                    node_path == expected_path
+                };
+                if is_match {
+                    return Some((node_path.to_owned(), mount));
+                }
+            }
+        }
+        None
+    }
+
+    fn mounts_source_at(&self, source: &str, target: &str) -> bool {
+        let mut mounts = self.stack.project_mounts.iter();
+        mounts.any(|mount| mount.source == source && mount.target == target)
     }
 }
 
-/// Returns the part of a source that all of its paths end with.
-fn tail(source: &str) -> &Path {
-    let parts = source
-        .split('/')
-        .take_while(|part| ["~", ".", ".."].contains(part));
-    source
-        .get(parts.map(|part| part.len() + 1).sum::<usize>()..)
-        .unwrap_or_default()
-        .as_ref()
+/// Returns the source that `muster up` has recorded in a service's labels for one of its bind mounts.
+fn labelled_source<'a>(spec: &'a ServiceSpec, mount: &Mount) -> Option<&'a str> {
+    let label = source_label(mount.bind_source()?);
+    spec.labels.get(&label).map(String::as_str)
 }
 
-/// The managers pin no paths of the host's system, such as `/etc`.
+/// Returns the source without its leading `~`, `.` and `..`. The source's absolute path ends with that on every
+/// machine.
+fn source_suffix(source: &str) -> &Path {
+    let prefix_length: usize = source
+        .split('/')
+        .take_while(|component| ["~", ".", ".."].contains(component))
+        .map(|component| component.len() + 1)
+        .sum();
+    Path::new(source.get(prefix_length..).unwrap_or_default())
+}
+
+/// Returns the device and the inode of a file, or `None` if it cannot be inspected.
+fn file_identity(path: &Path) -> Option<(u64, u64)> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino()))
+}
+
+/// Returns whether the managers would pin a writable bind mount of this path. They pin no path of the host's system,
+/// such as `/etc`.
 pub(super) fn can_be_pinned(path: &Path) -> bool {
     let mount = Mount {
         source: MountSource::bind(path.to_string_lossy()),
@@ -480,9 +570,15 @@ pub(super) fn can_be_pinned(path: &Path) -> bool {
     mount.is_exclusive()
 }
 
+/// Returns the content of a text file that is not empty and has at most [`FILE_BYTES_MAX`] bytes.
 fn small_text(path: &Path) -> Option<Vec<u8>> {
-    fs::metadata(path)
-        .ok()
-        .filter(|found| found.is_file() && (1..=FILE_BYTES_MAX).contains(&found.len()))?;
-    fs::read(path).ok().filter(|content| !is_binary(content))
+    let metadata = fs::metadata(path).ok()?;
+    if !metadata.is_file() || !(1..=FILE_BYTES_MAX).contains(&metadata.len()) {
+        return None;
+    }
+    let content = fs::read(path).ok()?;
+    if is_binary(&content) {
+        return None;
+    }
+    Some(content)
 }

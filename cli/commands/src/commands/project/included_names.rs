@@ -9,7 +9,7 @@ use muster_compose::{Project, Stack, project::NamedInclude, stack::service_name}
 use muster_types::stack::owner;
 
 use super::ClusterView;
-use crate::{commands::stack::objects, connect::Daemon, error::Error};
+use crate::{commands::stack::objects, connect::Daemon, error::Error, object::Service};
 
 /// A stack that has the name of an included file, and may be the including project.
 struct Namesake<'a> {
@@ -24,16 +24,19 @@ pub(super) async fn check_up(
     cluster: &ClusterView,
     daemon: &Daemon,
 ) -> Result<Option<String>, Error> {
-    let namesake = find(project, stack, daemon).await?;
+    let Some(namesake) = find_namesake(project, stack, daemon).await? else {
+        return Ok(None);
+    };
     // After `muster down`, the project continues on its own volumes, unless it may be running under the other name.
-    let namesake = namesake.filter(|other| other.has_services || cluster.is_first_deployment());
-    Ok(namesake.map(|Namesake { name: other, .. }| {
-        let name = &stack.name;
-        format!(
-            "stack {other} has the name of an included file, and may have this project's data; add `-p {other}` to \
-             continue on it, or `-p {name}` for a separate stack"
-        )
-    }))
+    if !namesake.has_services && !cluster.is_first_deployment() {
+        return Ok(None);
+    }
+    let name = &stack.name;
+    let included_name = namesake.name;
+    Ok(Some(format!(
+        "stack {included_name} has the name of an included file, and may have this project's data; add \
+         `-p {included_name}` to continue on it, or `-p {name}` for a separate stack"
+    )))
 }
 
 /// Fails if the project may be running under another name than that of its directory.
@@ -42,20 +45,21 @@ pub(super) async fn check_down(
     stack: &Stack,
     daemon: &Daemon,
 ) -> Result<(), Error> {
-    match find(project, stack, daemon).await? {
+    match find_namesake(project, stack, daemon).await? {
         Some(namesake) if namesake.has_services => {
             let name = &stack.name;
-            let other = namesake.name;
+            let included_name = namesake.name;
             Err(Error::Failed(format!(
-                "nothing was changed: stack {other} has the name of an included file, and may be this project; add \
-                 `-p {other}` to remove it, or `-p {name}` if this project is a separate stack"
+                "nothing was changed: stack {included_name} has the name of an included file, and may be this project; \
+                 add `-p {included_name}` to remove it, or `-p {name}` if this project is a separate stack"
             )))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-async fn find<'a>(
+/// Returns a stack that has services or volumes under the name of an included file, unless it cannot be this project.
+async fn find_namesake<'a>(
     project: &'a Project,
     stack: &Stack,
     daemon: &Daemon,
@@ -64,21 +68,14 @@ async fn find<'a>(
         return Ok(None);
     }
     let services = objects::services(daemon).await?;
-    let services_of = |stack_name: &str| -> BTreeSet<&str> {
-        services
-            .iter()
-            .filter(|service| owner(&service.spec.labels) == Some(stack_name))
-            .map(|service| service.spec.name.as_str())
-            .collect()
-    };
-    if is_deployed_with_its_includes(project, stack, &services_of(&stack.name)) {
+    if is_deployed_with_its_includes(project, stack, &service_names(&services, &stack.name)) {
         return Ok(None);
     }
     let volumes = daemon.list_volumes(Vec::new(), false).await?;
-    // The last name was the one that counted.
+    // Version 0.3 used the name of the last included file.
     for include in project.named_includes.iter().rev() {
         let name = include.name.as_str();
-        let deployed = services_of(name);
+        let deployed = service_names(&services, name);
         let has_services = !deployed.is_empty();
         let has_volumes = volumes
             .iter()
@@ -91,8 +88,17 @@ async fn find<'a>(
     Ok(None)
 }
 
-/// Returns whether the `deployed` services of the project's own name are this project. Another project whose directory
-/// has the same name lacks the included services.
+/// Returns the names of those `services` that belong to the stack.
+fn service_names<'a>(services: &'a [Service], stack: &str) -> BTreeSet<&'a str> {
+    services
+        .iter()
+        .filter(|service| owner(&service.spec.labels) == Some(stack))
+        .map(|service| service.spec.name.as_str())
+        .collect()
+}
+
+/// Returns whether this project is what runs under its own name. `deployed` has the services of that stack. Another
+/// project whose directory has the same name would lack the included services.
 fn is_deployed_with_its_includes(
     project: &Project,
     stack: &Stack,
@@ -111,8 +117,8 @@ fn is_deployed_with_its_includes(
     included.iter().any(|name| deployed.contains(name.as_str()))
 }
 
-/// Returns whether the `deployed` services show that the included project was deployed by itself: they are all its
-/// own, although `stack` has further ones.
+/// Returns whether the stack with the included name is just the included project, deployed by itself. That is so if all
+/// of its `deployed` services come from the included file, although `stack` has further ones.
 fn is_only_the_included_project(
     stack: &Stack,
     include: &NamedInclude,

@@ -1,4 +1,13 @@
-//! Turns the bind mounts of a project's own files and directories into mounts that work on every node.
+//! Turns the bind mounts of a project's own files and directories into mounts that work on every node. `muster up`
+//! calls [`place`] before it sends the stack.
+//!
+//! A *source* is the path of such a mount as the Compose file writes it, such as `./data`. A source that services only
+//! read is packed into an archive, which travels with the stack. A source that a service writes to is data, and
+//! [`homes`](super::homes) decides on its *home*: a path on one node, or a volume. The *root* of a home is the absolute
+//! path of its source on this machine. A volume can also receive an archive, whose files are merged into it.
+//!
+//! If a source is missing on this machine, its deployed archive stays as it is. So a deployment from a new checkout
+//! deletes no files. This module changes only the stack in memory, and neither the file system nor the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,129 +34,156 @@ use super::{
 };
 use crate::format::text::{listed, one_line};
 
+/// Maximum number of sources that a note lists.
 const NAMES_MAX: usize = 20;
+/// Ends the note about data whose home does not receive the files that this machine has at its source.
+const NOT_SENT_REMARK: &str =
+    "; the files of this machine are not sent, but `muster cp` copies them";
 
 #[derive(Debug, Default)]
 pub(super) struct PlacedMounts {
-    /// They say which mount is which.
+    /// Notes for the plan, which say what has become of each source.
     pub(super) notes: Vec<String>,
-    /// Directories for data that stays on this machine.
-    pub(super) missing: Vec<PathBuf>,
+    /// Directories that are the homes of data on this machine, and do not exist yet.
+    pub(super) missing_directories: Vec<PathBuf>,
 }
 
+/// Rewrites the project's bind mounts in `stack`, and adds the secrets with their archives. Sources that cannot be
+/// placed are reported in `findings`.
 pub(super) fn place(
     stack: &mut Stack,
     origin: &FileContext,
     cluster: &ClusterView,
     findings: &mut Findings,
 ) -> PlacedMounts {
-    let written = stack.clone();
+    let original = stack.clone();
     let finder = HomeFinder {
-        stack: &written,
+        stack: &original,
         origin,
         cluster,
     };
-    let mut report = |path: &Path, text: String| {
-        for mount in written
-            .project_mounts
-            .iter()
-            .filter(|one| one.path.starts_with(path))
-            .take(1)
-        {
-            findings.error(
-                mount.at,
-                &format!("services.{}.volumes", mount.service),
-                one_line(&text),
-            );
-        }
-    };
-    let homes = finder.data().unwrap_or_else(|(path, text)| {
-        report(&path, text);
+    let homes = finder.data_homes().unwrap_or_else(|(path, message)| {
+        report_error(&original, &path, &message, findings);
         Homes::new()
     });
     let mut placer = MountPlacer {
         finder,
         homes,
-        read_homes: Homes::new(),
+        read_only_homes: Homes::new(),
         archives: Archives::new(&stack.name),
-        parts: BTreeMap::new(),
+        archive_parts: BTreeMap::new(),
     };
-    let active: Vec<_> = written
+    // The other mounts belong to services of inactive profiles.
+    let active_mounts: Vec<_> = original
         .project_mounts
         .iter()
-        .filter(|one| written.services.contains_key(&one.service))
+        .filter(|mount| original.services.contains_key(&mount.service))
         .collect();
-    let mut done = BTreeSet::new();
-    for mount in &active {
-        let own = nearest(&placer.homes, &mount.path).map_or(&mount.path, |(root, _)| root);
-        let inner = placer.below(&mount.path).into_iter().map(|(_, root)| root);
-        for root in inner.chain([own]).cloned().collect::<Vec<_>>() {
-            if done.insert(root.clone())
-                && let Err(text) = placer.prepare(&root, mount)
+    let mut prepared_roots = BTreeSet::new();
+    for mount in &active_mounts {
+        for root in placer.roots_of(mount) {
+            if prepared_roots.insert(root.clone())
+                && let Err(message) = placer.prepare(&root, mount)
             {
-                report(&mount.path, text);
+                report_error(&original, &mount.path, &message, findings);
             }
         }
     }
-    for mount in &active {
+    for mount in &active_mounts {
         if let Some(service) = stack.services.get_mut(&mount.service) {
             placer.rewrite(mount, &mut service.spec);
         }
     }
-    for mount in active.iter().filter(|one| placer.is_split_off(one)) {
-        let text = format!(
-            "{} is outside of the project, and becomes a volume of this stack alone; to share it with other projects, \
-             write its absolute path on a node",
-            mount.source
-        );
-        findings.warning(
-            mount.at,
-            &format!("services.{}.volumes", mount.service),
-            one_line(&text),
-        );
+    for mount in &active_mounts {
+        if placer.is_outside_and_gets_new_volume(mount) {
+            let message = format!(
+                "{} is outside of the project, and becomes a volume of this stack alone; to share it with other \
+                 projects, write its absolute path on a node",
+                mount.source
+            );
+            findings.warning(mount.at, &volumes_key(mount), one_line(&message));
+        }
     }
-    let placed = placer.describe(&done);
+    let placed = placer.describe(&prepared_roots);
     stack.files.append(&mut placer.archives.files);
     placed
 }
 
+/// Reports an error at the first mount of the path, or of something below it.
+fn report_error(stack: &Stack, path: &Path, message: &str, findings: &mut Findings) {
+    let mut mounts = stack.project_mounts.iter();
+    if let Some(mount) = mounts.find(|mount| mount.path.starts_with(path)) {
+        findings.error(mount.at, &volumes_key(mount), one_line(message));
+    }
+}
+
+/// Returns the key in the Compose file under which the mount is written.
+fn volumes_key(mount: &ProjectMount) -> String {
+    format!("services.{}.volumes", mount.service)
+}
+
+/// Places the mounts in two passes. [`Self::prepare`] packs the archives of all sources, and then [`Self::rewrite`]
+/// changes the specs.
 struct MountPlacer<'a> {
     finder: HomeFinder<'a>,
-    /// Of the data.
+    /// The homes of the data.
     homes: Homes,
-    /// Of read-only sources that are not sent, and of the data that they are in.
-    read_homes: Homes,
+    /// The former homes from which read-only sources are mounted, instead of being sent.
+    read_only_homes: Homes,
     archives: Archives,
-    /// Names of the secrets with each source's archive.
-    parts: BTreeMap<PathBuf, Vec<String>>,
+    /// The names of the secrets with the archive of each source, by the source's path on this machine.
+    archive_parts: BTreeMap<PathBuf, Vec<String>>,
 }
 
 impl MountPlacer<'_> {
-    /// Returns whether a source outside of the project gets a new volume.
-    fn is_split_off(&self, mount: &ProjectMount) -> bool {
-        let home = self.homes.get(&mount.path).map(|homed| &homed.home);
-        !mount.path.starts_with(&self.finder.origin.dir)
-            && matches!(home, Some(Home::Volume { name, content })
-                if *content != VolumeContent::File && self.finder.cluster.volume(name).is_none())
+    /// Returns whether a directory outside of the project gets a new volume. Other projects that mount the same
+    /// directory then no longer share its data with this one.
+    fn is_outside_and_gets_new_volume(&self, mount: &ProjectMount) -> bool {
+        if mount.path.starts_with(&self.finder.origin.dir) {
+            return false;
+        }
+        match self.homes.get(&mount.path).map(|homed| &homed.home) {
+            Some(Home::Volume { name, content }) => {
+                *content != VolumeContent::File && self.finder.cluster.volume(name).is_none()
+            }
+            Some(Home::InPlace(_)) | None => false,
+        }
     }
 
-    /// Packs the files of a source, if it sends any. `mount` is at or below it.
+    /// Returns the roots of everything that a mount shows: first those of the homes below it, and then that of its own
+    /// home. A mount without a home has its own path in that place.
+    fn roots_of(&self, mount: &ProjectMount) -> Vec<PathBuf> {
+        let nested_homes = self.homes_below(&mount.path).into_iter();
+        let mut roots: Vec<PathBuf> = nested_homes.map(|(_, root)| root.clone()).collect();
+        match nearest(&self.homes, &mount.path) {
+            Some((root, _)) => roots.push(root.clone()),
+            None => roots.push(mount.path.clone()),
+        }
+        roots
+    }
+
+    /// Checks the source at `root`, and packs its files if it sends any. `mount` is a mount that shows some of it.
     fn prepare(&mut self, root: &Path, mount: &ProjectMount) -> Result<(), String> {
         let local = LocalState::of(root);
         let Some(HomedSource { source, home }) = self.homes.get(root).cloned() else {
             return self.prepare_read_only(mount, local);
         };
         let (name, content) = match home {
-            Home::InPlace(there) if there == root && self.finder.cluster.is_with(root) => {
+            Home::InPlace(node_path)
+                if node_path == root && self.finder.cluster.is_on_node_of(root) =>
+            {
                 return self.check_exists(mount);
             }
-            Home::InPlace(there) => return self.finder.check_is_no_copy(&source, root, &there),
+            Home::InPlace(node_path) => {
+                return self.finder.check_is_no_copy(&source, root, &node_path);
+            }
             Home::Volume { name, content } => (name, content),
         };
-        let deployed = self.deployed_parts(&source, FileLayout::Seed);
+        let deployed_parts = self.deployed_parts(&source, FileLayout::Seed);
+        let volume_exists = self.finder.cluster.volume(&name).is_some();
         let tree = match (content, local) {
             (VolumeContent::File, LocalState::File)
-            | (VolumeContent::Directory, LocalState::Directory) => self.read(root),
+            | (VolumeContent::Directory, LocalState::Directory) => self.read_tree(root),
             (VolumeContent::File, LocalState::Directory)
             | (VolumeContent::Directory | VolumeContent::Data, LocalState::File) => {
                 return Err(format!(
@@ -155,18 +191,18 @@ impl MountPlacer<'_> {
                      it another name"
                 ));
             }
-            // A new checkout has no data, which must not delete any.
-            _ if deployed.is_some() => {
-                self.parts
-                    .extend(deployed.map(|parts| (root.to_owned(), parts)));
+            // This machine lacks the files, as a new checkout does. An empty archive would delete them in the volume.
+            _ if deployed_parts.is_some() => {
+                self.archive_parts
+                    .extend(deployed_parts.map(|parts| (root.to_owned(), parts)));
                 return Ok(());
             }
-            (VolumeContent::Data, LocalState::Empty) => only_root(root),
-            (_, _) if self.finder.cluster.volume(&name).is_some() => return Ok(()),
+            (VolumeContent::Data, LocalState::Empty) => empty_tree_like(root),
+            (_, _) if volume_exists => return Ok(()),
             (_, _) => return self.check_exists(mount),
         };
-        let next = match content {
-            _ if self.finder.cluster.volume(&name).is_some() => {
+        let next_step = match content {
+            _ if volume_exists => {
                 format!("move it away on this machine, which leaves volume {name} as it is")
             }
             VolumeContent::File => "put it on a node, and write its absolute path".to_owned(),
@@ -176,411 +212,475 @@ impl MountPlacer<'_> {
             ),
         };
         let parts = tree.and_then(|tree| self.archives.add(&source, &tree, mount.at));
-        let parts =
-            parts.map_err(|error| format!("{}; {next}", archives::obstacle(&source, &error)))?;
-        self.parts.insert(root.to_owned(), parts);
+        let parts = parts
+            .map_err(|error| format!("{}; {next_step}", archives::obstacle(&source, &error)))?;
+        self.archive_parts.insert(root.to_owned(), parts);
         Ok(())
     }
 
+    /// Packs a source that no service writes to. If the source was data before, and its files cannot or need not be
+    /// sent, it is mounted from its former home instead.
     fn prepare_read_only(&mut self, mount: &ProjectMount, local: LocalState) -> Result<(), String> {
-        let ProjectMount { source, path, .. } = mount;
-        let finder = &self.finder;
-        let deployed = self.deployed_parts(source, FileLayout::Tree);
-        // The node's copy is older than the files that were sent since.
-        let former = finder.former(source, path).filter(|_| deployed.is_none());
-        if let Some(parts) = deployed.filter(|_| local == LocalState::Missing) {
-            self.parts.insert(path.clone(), parts);
+        if local == LocalState::Special {
             return Ok(());
         }
-        let is_elsewhere = local == LocalState::Missing
-            || local == LocalState::Empty && !finder.cluster.is_on_node();
-        let tree = match local {
-            LocalState::Special => return Ok(()),
-            _ if former.is_some() && (is_elsewhere || finder.is_read_in_place(source)) => None,
-            LocalState::Missing => self
-                .check_exists(mount)
-                .map(|()| Some(Ok(Tree::default())))?,
-            LocalState::Empty | LocalState::Directory | LocalState::File => Some(self.read(path)),
+        let ProjectMount { source, path, .. } = mount;
+        let former_home = match self.deployed_parts(source, FileLayout::Tree) {
+            Some(parts) if local == LocalState::Missing => {
+                self.archive_parts.insert(path.clone(), parts);
+                return Ok(());
+            }
+            // Files have been sent since the source had a home, so the copy in that home is out of date.
+            Some(_) => None,
+            None => self.finder.former_home(source, path),
         };
-        let parts = tree.map(|tree| {
-            let mut tree = tree?;
-            tree.add_directory("".as_ref());
-            self.below(path)
-                .iter()
-                .for_each(|(below, _)| tree.add_directory(below));
-            tree.drop_needless_owners();
-            self.archives.add(source, &tree, mount.at)
-        });
-        match (parts, former) {
-            (Some(Ok(parts)), _) => _ = self.parts.insert(path.clone(), parts),
-            (Some(Err(error)), None) => {
+        let lacks_files = local == LocalState::Missing
+            || (local == LocalState::Empty && !self.finder.cluster.is_on_node());
+        if former_home.is_some() && (lacks_files || self.finder.is_read_in_place(source)) {
+            self.read_only_homes.extend(former_home);
+            return Ok(());
+        }
+        let tree = if local == LocalState::Missing {
+            self.check_exists(mount)?;
+            Ok(Tree::default())
+        } else {
+            self.read_tree(path)
+        };
+        match tree.and_then(|tree| self.pack_read_only(mount, tree)) {
+            Ok(parts) => {
+                self.archive_parts.insert(path.clone(), parts);
+            }
+            Err(_) if former_home.is_some() => self.read_only_homes.extend(former_home),
+            Err(error) => {
                 return Err(format!(
                     "{}; build it into the image, or put it on a node and write its absolute path",
                     archives::obstacle(source, &error)
                 ));
             }
-            (_, former) => self.read_homes.extend(former),
         }
         Ok(())
     }
 
-    /// Compose creates a directory for a source that is missing, also where the project needs a file.
-    fn check_exists(&self, mount: &ProjectMount) -> Result<(), String> {
-        let spec = self
-            .finder
-            .stack
-            .services
-            .get(&mount.service)
-            .map(|service| &service.spec);
-        let written = spec.and_then(|spec| {
-            spec.task
-                .container
-                .mounts
-                .iter()
-                .find(|one| one.is_at(&mount.target))
-        });
-        let is_file = |one: &Mount| {
-            one.looks_like_file()
-                && Mount {
-                    target: mount.source.clone(),
-                    ..one.clone()
-                }
-                .looks_like_file()
-        };
-        if LocalState::of(&mount.path) != LocalState::Missing
-            || written.is_none_or(|one| one.needed_path().is_none() && !is_file(one))
-        {
-            return Ok(());
+    /// Packs the files of a read-only source, and returns the names of the archive's parts.
+    fn pack_read_only(&mut self, mount: &ProjectMount, mut tree: Tree) -> io::Result<Vec<String>> {
+        // The tree is mounted read-only, so it must have its root, and the mount points of the data below it.
+        tree.add_directory("".as_ref());
+        for (relative_path, _) in self.homes_below(&mount.path) {
+            tree.add_directory(relative_path);
         }
-        Err(format!(
-            "there is no {}; create that file or directory",
-            mount.source
-        ))
+        tree.drop_needless_owners();
+        self.archives.add(&mount.source, &tree, mount.at)
     }
 
-    /// Returns the data below a source that has another home, by the relative paths.
-    fn below<'b>(&'b self, path: &Path) -> Vec<(&'b Path, &'b PathBuf)> {
+    /// Fails if the source is missing, unless an empty directory can take its place. Docker Compose creates such a
+    /// directory even where the project needs a file.
+    fn check_exists(&self, mount: &ProjectMount) -> Result<(), String> {
+        if LocalState::of(&mount.path) != LocalState::Missing {
+            return Ok(());
+        }
+        let Some(service) = self.finder.stack.services.get(&mount.service) else {
+            return Ok(());
+        };
+        let mut spec_mounts = service.spec.task.container.mounts.iter();
+        let Some(spec_mount) = spec_mounts.find(|candidate| candidate.is_at(&mount.target)) else {
+            return Ok(());
+        };
+        // `looks_like_file` judges the name of the target. The name of the source has to agree.
+        let named_like_source = Mount {
+            target: mount.source.clone(),
+            ..spec_mount.clone()
+        };
+        let is_file = spec_mount.looks_like_file() && named_like_source.looks_like_file();
+        if is_file || spec_mount.needed_path().is_some() {
+            return Err(format!(
+                "there is no {}; create that file or directory",
+                mount.source
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the data below `path` that has a home of its own. Each item has the path relative to `path`, and the
+    /// root.
+    fn homes_below<'b>(&'b self, path: &Path) -> Vec<(&'b Path, &'b PathBuf)> {
         let roots = self.homes.keys().filter(|root| *root != path);
         roots
             .filter_map(|root| Some((root.strip_prefix(path).ok()?, root)))
             .collect()
     }
 
-    /// Leaves out what no container sees, because other mounts cover it.
-    fn read(&mut self, path: &Path) -> io::Result<Tree> {
+    /// Reads the files at `path`. It leaves out what no container sees, because other mounts cover it.
+    fn read_tree(&mut self, path: &Path) -> io::Result<Tree> {
         let stack = self.finder.stack;
-        let covered = stack
-            .project_mounts
-            .iter()
-            .filter(|one| one.path == path)
-            .filter_map(|one| {
-                let mounts = stack
-                    .services
-                    .get(&one.service)?
-                    .spec
-                    .task
-                    .container
-                    .mounts
-                    .iter();
-                let below = mounts
-                    .filter_map(|other| Path::new(&other.target).strip_prefix(&one.target).ok());
-                Some(
-                    below
-                        .filter(|below| below.file_name().is_some())
-                        .collect::<BTreeSet<_>>(),
-                )
-            });
-        let mut hollow: Vec<_> = covered
-            .reduce(|all, one| &all & &one)
-            .into_iter()
-            .flatten()
-            .map(Path::to_owned)
-            .collect();
-        hollow.retain(|below| {
-            stack
+        let mut hollow_paths = Vec::new();
+        for relative_path in covered_in_all_mounts(stack, path) {
+            let covered_path = path.join(relative_path);
+            let is_mounted_itself = stack
                 .project_mounts
                 .iter()
-                .all(|one| !one.path.starts_with(path.join(below)))
-        });
-        hollow.extend(
-            self.below(path)
-                .into_iter()
-                .map(|(below, _)| below.to_owned()),
-        );
-        self.archives.read(
-            path,
-            &hollow.iter().map(PathBuf::as_path).collect::<Vec<_>>(),
-        )
+                .any(|mount| mount.path.starts_with(&covered_path));
+            if !is_mounted_itself {
+                hollow_paths.push(relative_path.to_owned());
+            }
+        }
+        for (relative_path, _) in self.homes_below(path) {
+            hollow_paths.push(relative_path.to_owned());
+        }
+        let hollow_paths: Vec<&Path> = hollow_paths.iter().map(PathBuf::as_path).collect();
+        self.archives.read(path, &hollow_paths)
     }
 
-    /// Returns the parts of the archive that the deployed services have for a source.
+    /// Returns the names of the parts of the archive that the deployed services have for a source.
     fn deployed_parts(&self, source: &str, layout: FileLayout) -> Option<Vec<String>> {
-        let name = self.archives.name(source);
-        self.finder.cluster.services.iter().find_map(|spec| {
+        let first_name = self.archives.name(source);
+        for spec in &self.finder.cluster.services {
             let files = spec
                 .task
                 .container
                 .files
                 .iter()
                 .filter(|file| file.layout == layout);
-            let first = files.clone().find(|file| file.name == name)?;
-            Some(
-                files
-                    .filter(|file| file.target == first.target)
-                    .map(|file| file.name.clone())
-                    .collect(),
-            )
-        })
+            if let Some(first_part) = files.clone().find(|file| file.name == first_name) {
+                // All parts of an archive have the same target.
+                let parts = files.filter(|file| file.target == first_part.target);
+                return Some(parts.map(|file| file.name.clone()).collect());
+            }
+        }
+        None
     }
 
+    /// Replaces a bind mount of the project in `spec` with a mount of its home or of its archive. Data below it that
+    /// has another home gets a further mount.
     fn rewrite(&self, mount: &ProjectMount, spec: &mut ServiceSpec) {
         let mounts = &mut spec.task.container.mounts;
-        let Some(index) = mounts.iter().position(|one| one.is_at(&mount.target)) else {
+        let Some(index) = mounts
+            .iter()
+            .position(|candidate| candidate.is_at(&mount.target))
+        else {
             return;
         };
-        let is_sent = self.parts.contains_key(&mount.path);
-        let home = nearest(&self.homes, &mount.path)
-            .or_else(|| nearest(&self.read_homes, &mount.path).filter(|_| !is_sent));
+        let is_sent = self.archive_parts.contains_key(&mount.path);
+        let mut home = nearest(&self.homes, &mount.path);
         if home.is_none() && !is_sent {
-            return;
+            home = nearest(&self.read_only_homes, &mount.path);
+            if home.is_none() {
+                // The source is a socket or a device, or it has an error.
+                return;
+            }
         }
-        let written = mounts.remove(index);
+        let original = mounts.remove(index);
         spec.labels
             .remove(&scope_label(&mount.path.to_string_lossy()));
         match home {
-            Some(home) => self.mount(home, &mount.path, written.clone(), spec),
+            Some((root, homed)) => {
+                self.mount_home(root, homed, &mount.path, original.clone(), spec)
+            }
             None => self.add_archive(&mount.path, FileLayout::Tree, &mount.target, spec),
         }
-        for (below, root) in self.below(&mount.path) {
-            let inner = &self.homes[root];
-            let target = Path::new(&mount.target).join(below).display().to_string();
-            let is_there =
-                home.is_some_and(
-                    |(above, outer)| match (&outer.home, root.strip_prefix(above)) {
-                        (Home::InPlace(there), Ok(rest)) => {
-                            inner.home == Home::InPlace(there.join(rest))
-                        }
-                        (_, _) => false,
-                    },
-                );
-            let own = self.finder.stack.services.get(&mount.service);
-            if !is_there && own.is_some_and(|own| !own.spec.task.container.has_target(&target)) {
-                self.mount(
-                    (root, inner),
-                    root,
-                    Mount {
-                        target,
-                        ..written.clone()
-                    },
-                    spec,
-                );
+
+        let Some(service) = self.finder.stack.services.get(&mount.service) else {
+            return;
+        };
+        for (relative_path, nested_root) in self.homes_below(&mount.path) {
+            let nested = &self.homes[nested_root];
+            let target = Path::new(&mount.target)
+                .join(relative_path)
+                .display()
+                .to_string();
+            let is_visible =
+                home.is_some_and(|(root, homed)| contains_home(root, homed, nested_root, nested));
+            if !is_visible && !service.spec.task.container.has_target(&target) {
+                let nested_mount = Mount {
+                    target,
+                    ..original.clone()
+                };
+                self.mount_home(nested_root, nested, nested_root, nested_mount, spec);
             }
         }
     }
 
-    /// Adds a mount of the data at `path`, which is in this home.
-    fn mount(
+    /// Adds `mount` to the spec, with its source changed to the data at `path`. That data is in the home of `homed`,
+    /// whose root is `path` or above it.
+    fn mount_home(
         &self,
-        (root, homed): (&PathBuf, &HomedSource),
+        root: &Path,
+        homed: &HomedSource,
         path: &Path,
         mut mount: Mount,
         spec: &mut ServiceSpec,
     ) {
-        let below = path
+        let subpath = path
             .strip_prefix(root)
             .ok()
-            .filter(|below| below.file_name().is_some());
+            .filter(|subpath| subpath.file_name().is_some());
         let scope = if self.finder.is_per_node(root) {
             SCOPE_NODE
         } else {
             SCOPE_CLUSTER
         };
-        let is_file = mount.looks_like_file();
         mount.source = match &homed.home {
-            Home::InPlace(there) => {
-                let there = below
-                    .map_or(there.clone(), |below| there.join(below))
-                    .display()
-                    .to_string();
-                let source = below.map_or(homed.source.clone(), |below| {
-                    format!("{}/{}", homed.source, below.display())
-                });
-                spec.labels.extend([
-                    (source_label(&there), source),
-                    (scope_label(&there), scope.to_owned()),
-                ]);
-                let written = match mount.source {
-                    MountSource::Bind { options, .. } => options,
-                    MountSource::Volume { .. } | MountSource::Tmpfs { .. } => {
-                        BindOptions::default()
-                    }
-                };
-                let options = BindOptions {
-                    create_source: written.create_source && !is_file,
-                    ..written
-                };
+            Home::InPlace(node_root) => {
+                let mut node_path = node_root.clone();
+                let mut source = homed.source.clone();
+                if let Some(subpath) = subpath {
+                    node_path.push(subpath);
+                    source = format!("{source}/{}", subpath.display());
+                }
+                let node_path = node_path.display().to_string();
+                // A bind mount has no labels, so the service records its source and its scope.
+                spec.labels.insert(source_label(&node_path), source);
+                spec.labels
+                    .insert(scope_label(&node_path), scope.to_owned());
                 MountSource::Bind {
-                    path: there,
-                    options,
+                    path: node_path,
+                    options: bind_options(&mount),
                 }
             }
             Home::Volume { name, content } => {
                 self.add_archive(root, FileLayout::Seed, &mount.target, spec);
-                let labels = [(SOURCE_LABEL, &*homed.source), (SCOPE_LABEL, scope)].into_iter();
-                let labels = labels.chain(content.label().map(|value| (FILES_LABEL, value)));
-                let part = below.map(|below| VolumePart::Below(below.display().to_string()));
-                let options = VolumeOptions {
-                    labels: labels
-                        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                        .collect(),
-                    no_copy: true,
-                    part: part.or((*content == VolumeContent::File).then_some(VolumePart::File)),
-                    ..VolumeOptions::default()
-                };
                 MountSource::Volume {
                     name: name.clone(),
-                    options,
+                    options: volume_options(&homed.source, scope, *content, subpath),
                 }
             }
         };
+        // The labels with the backup policy name the path on this machine, and have to name the home instead.
         for key in backup::LABEL_KEYS {
             let value = spec
                 .labels
                 .remove(&backup::label(&path.to_string_lossy(), key));
-            spec.labels.extend(
-                mount
-                    .data_source()
-                    .map(|name| backup::label(name, key))
-                    .zip(value),
-            );
+            if let Some(value) = value
+                && let Some(name) = mount.data_source()
+            {
+                spec.labels.insert(backup::label(name, key), value);
+            }
         }
         spec.task.container.mounts.push(mount);
     }
 
+    /// Gives the service the archive of the source at `root`, if that has one.
     fn add_archive(&self, root: &Path, layout: FileLayout, target: &str, spec: &mut ServiceSpec) {
-        let parts = self.parts.get(root).into_iter().flatten();
-        spec.task
-            .container
-            .files
-            .extend(parts.map(|name| FileMount {
+        let Some(parts) = self.archive_parts.get(root) else {
+            return;
+        };
+        for name in parts {
+            spec.task.container.files.push(FileMount {
                 target: target.to_owned(),
                 layout,
                 ..FileMount::new(FileKind::Secret, name)
-            }));
+            });
+        }
     }
 
-    /// `used` has the paths of the sources that the stack's services mount.
-    fn describe(&self, used: &BTreeSet<PathBuf>) -> PlacedMounts {
-        let mut placed = PlacedMounts::default();
-        let cluster = self.finder.cluster;
-        let mut files = Vec::new();
-        let sent = self.finder.stack.project_mounts.iter().filter(|one| {
-            self.parts.contains_key(&one.path) && !self.homes.contains_key(&one.path)
-        });
-        let sent: Vec<_> = sent
-            .map(|one| one.source.clone())
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect();
-        placed.notes.extend((!sent.is_empty()).then(|| {
-            format!(
-                "read-only files travel with the stack: {}",
-                listed(&sent, NAMES_MAX)
-            )
-        }));
-        let absent = self
-            .finder
-            .stack
-            .project_mounts
-            .iter()
-            .filter(|one| sent.contains(&one.source) && !one.path.exists());
-        let absent: Vec<_> = absent
-            .map(|one| one.source.clone())
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect();
-        placed.notes.extend((!absent.is_empty()).then(|| {
-            format!(
-                "these are missing here, so they stay as deployed or start empty: {}",
-                listed(&absent, NAMES_MAX)
-            )
-        }));
-        let homes = self
+    /// Returns the notes for the plan, and the directories to create. `used_roots` has the roots of everything that the
+    /// stack's services mount.
+    fn describe(&self, used_roots: &BTreeSet<PathBuf>) -> PlacedMounts {
+        let mut notes = self.read_only_notes();
+        let mut missing_directories = Vec::new();
+        let mut writable_files = Vec::new();
+        let used_homes = self
             .homes
             .iter()
-            .filter(|(root, _)| used.contains(*root))
-            .chain(&self.read_homes);
-        for (root, HomedSource { source, home }) in homes {
+            .filter(|(root, _)| used_roots.contains(*root));
+        for (root, HomedSource { source, home }) in used_homes.chain(&self.read_only_homes) {
             let local = LocalState::of(root);
-            let what = match home {
-                Home::InPlace(there) if there == root && cluster.is_with(root) => {
-                    placed
-                        .missing
-                        .extend((local == LocalState::Missing).then(|| root.clone()));
-                    "stays where it is".to_owned()
+            let description = match home {
+                Home::InPlace(node_path)
+                    if node_path == root && self.finder.cluster.is_on_node_of(root) =>
+                {
+                    if local == LocalState::Missing {
+                        missing_directories.push(root.clone());
+                    }
+                    let remark = if local.has_files() {
+                        ""
+                    } else {
+                        ", and is empty"
+                    };
+                    format!("stays where it is{remark}")
                 }
-                Home::InPlace(there) => format!("stays in {} on its node", there.display()),
+                Home::InPlace(node_path) => {
+                    let remark = if local.has_files() {
+                        NOT_SENT_REMARK
+                    } else {
+                        ""
+                    };
+                    format!("stays in {} on its node{remark}", node_path.display())
+                }
                 Home::Volume {
                     content: VolumeContent::File,
                     ..
                 } => {
-                    files.push(source.clone());
+                    writable_files.push(source.clone());
                     continue;
                 }
-                Home::Volume { name, .. } => match cluster
-                    .volume(name)
-                    .filter(|one| !one.node_name.is_empty())
-                {
-                    _ if self.finder.is_per_node(root) => format!("is volume {name} on each node"),
-                    Some(volume) => format!("is volume {name} on node {}", volume.node_name),
-                    None => format!("becomes volume {name} on the node of its first task"),
-                },
+                Home::Volume { name, content } => self.describe_volume(root, name, *content, local),
             };
-            let how = match home {
-                Home::Volume {
-                    content: VolumeContent::Directory,
-                    ..
-                } => ", and gets the files of this machine that no task has changed",
-                Home::InPlace(there) if there == root && cluster.is_with(root) => {
-                    if local.has_files() {
-                        ""
-                    } else {
-                        ", and is empty"
-                    }
-                }
-                Home::InPlace(_) | Home::Volume { .. } if local.has_files() => {
-                    "; the files of this machine are not sent, but `muster cp` copies them"
-                }
-                Home::Volume { name, .. }
-                    if cluster.volume(name).is_none() && !self.finder.is_per_node(root) =>
-                {
-                    ", and starts empty"
-                }
-                Home::InPlace(_) | Home::Volume { .. } => "",
-            };
-            placed
-                .notes
-                .push(format!("{source} is data: it {what}{how}"));
+            notes.push(format!("{source} is data: it {description}"));
         }
-        placed.notes.extend((!files.is_empty()).then(|| {
-            format!(
+        if !writable_files.is_empty() {
+            notes.push(format!(
                 "writable files travel with the stack, and each is kept in a volume that pins its tasks: {}; add :ro \
                  where tasks only read",
-                listed(&files, NAMES_MAX)
-            )
-        }));
-        placed.notes = placed.notes.iter().map(|note| one_line(note)).collect();
-        placed
+                listed(&writable_files, NAMES_MAX)
+            ));
+        }
+        PlacedMounts {
+            notes: notes.iter().map(|note| one_line(note)).collect(),
+            missing_directories,
+        }
+    }
+
+    /// Returns the notes about the read-only sources that are sent as archives.
+    fn read_only_notes(&self) -> Vec<String> {
+        let mounts = &self.finder.stack.project_mounts;
+        let sent_sources: BTreeSet<String> = mounts
+            .iter()
+            .filter(|mount| {
+                self.archive_parts.contains_key(&mount.path)
+                    && !self.homes.contains_key(&mount.path)
+            })
+            .map(|mount| mount.source.clone())
+            .collect();
+        let missing_sources: BTreeSet<String> = mounts
+            .iter()
+            .filter(|mount| sent_sources.contains(&mount.source) && !mount.path.exists())
+            .map(|mount| mount.source.clone())
+            .collect();
+        let mut notes = Vec::new();
+        for (introduction, sources) in [
+            ("read-only files travel with the stack", sent_sources),
+            (
+                "these are missing here, so they stay as deployed or start empty",
+                missing_sources,
+            ),
+        ] {
+            if !sources.is_empty() {
+                let sources: Vec<String> = sources.into_iter().collect();
+                notes.push(format!("{introduction}: {}", listed(&sources, NAMES_MAX)));
+            }
+        }
+        notes
+    }
+
+    /// Says where the volume of a directory is, and which files it receives. The result continues a sentence after
+    /// "it".
+    fn describe_volume(
+        &self,
+        root: &Path,
+        name: &str,
+        content: VolumeContent,
+        local: LocalState,
+    ) -> String {
+        let volume = self.finder.cluster.volume(name);
+        let is_per_node = self.finder.is_per_node(root);
+        let location = match volume {
+            _ if is_per_node => format!("is volume {name} on each node"),
+            Some(volume) if !volume.node_name.is_empty() => {
+                format!("is volume {name} on node {}", volume.node_name)
+            }
+            Some(_) | None => format!("becomes volume {name} on the node of its first task"),
+        };
+        let remark = if content == VolumeContent::Directory {
+            ", and gets the files of this machine that no task has changed"
+        } else if local.has_files() {
+            NOT_SENT_REMARK
+        } else if volume.is_none() && !is_per_node {
+            ", and starts empty"
+        } else {
+            ""
+        };
+        format!("{location}{remark}")
     }
 }
 
-/// Returns an empty directory with the owner and the mode of this one.
-fn only_root(path: &Path) -> io::Result<Tree> {
-    let stat = path.metadata()?;
+/// Returns the relative paths below `path` that another mount covers in every service that mounts `path`.
+fn covered_in_all_mounts<'a>(stack: &'a Stack, path: &Path) -> BTreeSet<&'a Path> {
+    let mut covered_in_all: Option<BTreeSet<&Path>> = None;
+    for mount in stack
+        .project_mounts
+        .iter()
+        .filter(|mount| mount.path == path)
+    {
+        let Some(service) = stack.services.get(&mount.service) else {
+            continue;
+        };
+        let spec_mounts = service.spec.task.container.mounts.iter();
+        let covered: BTreeSet<&Path> = spec_mounts
+            .filter_map(|nested| Path::new(&nested.target).strip_prefix(&mount.target).ok())
+            .filter(|relative_path| relative_path.file_name().is_some())
+            .collect();
+        match &mut covered_in_all {
+            Some(common) => common.retain(|relative_path| covered.contains(relative_path)),
+            None => covered_in_all = Some(covered),
+        }
+    }
+    covered_in_all.unwrap_or_default()
+}
+
+/// Returns whether a mount of the `outer` home shows the `nested` one already. That is so if both are paths on a node,
+/// and lie inside each other there as their roots do on this machine.
+fn contains_home(
+    outer_root: &Path,
+    outer: &HomedSource,
+    nested_root: &Path,
+    nested: &HomedSource,
+) -> bool {
+    let Home::InPlace(node_path) = &outer.home else {
+        return false;
+    };
+    let Ok(relative_path) = nested_root.strip_prefix(outer_root) else {
+        return false;
+    };
+    nested.home == Home::InPlace(node_path.join(relative_path))
+}
+
+/// Returns the options of a bind mount of a home, given the mount as the files have it.
+fn bind_options(original: &Mount) -> BindOptions {
+    let mut options = match &original.source {
+        MountSource::Bind { options, .. } => options.clone(),
+        MountSource::Volume { .. } | MountSource::Tmpfs { .. } => BindOptions::default(),
+    };
+    // The engine would create a directory in place of a missing file.
+    if original.looks_like_file() {
+        options.create_source = false;
+    }
+    options
+}
+
+/// Returns the options of a mount of the volume that is the home of `source`. `subpath` selects a part of the volume.
+fn volume_options(
+    source: &str,
+    scope: &str,
+    content: VolumeContent,
+    subpath: Option<&Path>,
+) -> VolumeOptions {
+    let mut labels = BTreeMap::from([
+        (SOURCE_LABEL.to_owned(), source.to_owned()),
+        (SCOPE_LABEL.to_owned(), scope.to_owned()),
+    ]);
+    if let Some(value) = content.label() {
+        labels.insert(FILES_LABEL.to_owned(), value.to_owned());
+    }
+    let part = match subpath {
+        Some(subpath) => Some(VolumePart::Below(subpath.display().to_string())),
+        None if content == VolumeContent::File => Some(VolumePart::File),
+        None => None,
+    };
+    VolumeOptions {
+        labels,
+        no_copy: true,
+        part,
+        ..VolumeOptions::default()
+    }
+}
+
+/// Returns an archive tree with only an empty directory, which has the owner and the mode of the one at `path`.
+fn empty_tree_like(path: &Path) -> io::Result<Tree> {
+    let metadata = path.metadata()?;
     let node = TreeNode {
-        mode: stat.mode() & 0o1777,
-        uid: stat.uid(),
-        gid: stat.gid(),
+        mode: metadata.mode() & 0o1777,
+        uid: metadata.uid(),
+        gid: metadata.gid(),
         ..TreeNode::empty_directory()
     };
     Ok(Tree([(PathBuf::new(), node)].into()))

@@ -142,13 +142,13 @@ fn deploy(stack: &Stack, cluster: &mut ClusterView) {
                 MountSource::Tmpfs { .. } => continue,
             };
             if cluster
-                .found
+                .project
                 .volumes
                 .iter()
                 .all(|volume| volume.name != name)
             {
                 let node_name = "host1".to_owned();
-                cluster.found.volumes.push(PinnedVolume {
+                cluster.project.volumes.push(PinnedVolume {
                     name,
                     labels,
                     node_name,
@@ -160,7 +160,7 @@ fn deploy(stack: &Stack, cluster: &mut ClusterView) {
 
 fn with_node(project: ComposeProject) -> ClusterView {
     let mut cluster = ClusterView::default();
-    cluster.found.nodes.insert("host1".to_owned(), project);
+    cluster.project.nodes.insert("host1".to_owned(), project);
     cluster
 }
 
@@ -248,7 +248,7 @@ fn on_a_node_data_stays_in_place_also_after_down_and_from_a_laptop() {
     let first = std::mem::take(&mut cluster.services);
     let said = Checkout::with("pg/base").up(&["db: ./pg:/data"], &mut cluster);
     assert!(said.starts_with("./pg has files here, but"), "{said}");
-    cluster.found.nodes.clear();
+    cluster.project.nodes.clear();
     Checkout::with(SHOP_FILES).up(&SHOP, &mut cluster);
     assert_eq!(cluster.services, first);
 }
@@ -289,7 +289,7 @@ fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
     );
     cluster.services[0].task.is_lenient = false;
     for name in ["shop_project.media", "shop_project.conf"] {
-        cluster.found.volumes.push(PinnedVolume {
+        cluster.project.volumes.push(PinnedVolume {
             name: name.to_owned(),
             ..PinnedVolume::default()
         });
@@ -300,7 +300,7 @@ fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
         ..cluster.clone()
     };
     let mut restored = ClusterView {
-        ownerless: vec!["/srv/shop/pg".to_owned()],
+        ownerless_volumes: vec!["/srv/shop/pg".to_owned()],
         ..ClusterView::default()
     };
     let said =
@@ -361,7 +361,7 @@ fn a_takeover_does_not_start_on_other_data() {
     let mut cluster = ClusterView::default();
     checkout.up(&["db: ./pg:/data"], &mut cluster);
     let mounts = [("/data", Source::Path("/srv/shop/pg".to_owned()))];
-    cluster.found.nodes = with_node(of_compose(State::Removed, &mounts)).found.nodes;
+    cluster.project.nodes = with_node(of_compose(State::Removed, &mounts)).project.nodes;
     cluster.services.clear();
     let said = checkout.up(&["db: ./pg:/data"], &mut cluster);
     assert!(
@@ -381,7 +381,7 @@ fn a_new_service_needs_the_report_of_every_node() {
         ("host3", NodeSilence::OldVersion),
         ("host4", NodeSilence::EngineFailed),
     ];
-    cluster.found.silent_nodes = silent
+    cluster.project.silent_nodes = silent
         .map(|(node, why)| (node.to_owned(), why.into()))
         .into();
     expect![[r#"
@@ -498,7 +498,7 @@ fn a_project_of_compose_is_taken_over_with_all_of_its_data() {
         ./certs is data: it stays in /srv/shop/certs on its node
     "#]].assert_eq(&checkout.up(&services, &mut cluster));
     let first = cluster.services.clone();
-    cluster.found.nodes.clear();
+    cluster.project.nodes.clear();
     for is_down in [false, true] {
         cluster.services.retain(|_| !is_down);
         checkout.up(&services, &mut cluster);

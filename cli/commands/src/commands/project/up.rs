@@ -1,11 +1,15 @@
-//! `muster up`.
+//! `muster up` deploys the Compose project of the current directory as a stack.
+//!
+//! The command reads the files, asks the cluster what it has of the project, adapts the mounts, and hands the stack to
+//! [`StackDeployment`]. Before it changes anything, it collects *obstacles*: reasons not to deploy yet, such as a
+//! service that could start without its data. Any obstacle fails the command, but a dry run prints its plan first.
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
 use clap::ValueEnum;
 use muster_compose::{Findings, Project, Stack, build, stack::service_name};
 use muster_proto::v1;
-use muster_types::{mount::Mount, stack::owner, task::SettingsLevel};
+use muster_types::{mount::Mount, stack::owner};
 
 use super::{ClusterView, ProjectFlags, addresses, included_names, mounts, takeover};
 use crate::{
@@ -22,7 +26,6 @@ use crate::{
     connect::Daemon,
     context::Context,
     error::Error,
-    spec::managers,
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -105,20 +108,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     check_context(&stack, context)?;
     let daemon = context.connect().await?;
-    managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
     let cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
-    let is_named = args.project.project_name.is_some();
-    let (mut obstacles, warnings) = takeover::check(&stack, &cluster, is_named);
+    let has_chosen_name = args.project.project_name.is_some();
+    let (mut obstacles, warnings) = takeover::check(&stack, &cluster, has_chosen_name);
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
     obstacles.extend(included_names::check_up(&project, &stack, &cluster, &daemon).await?);
     // Any other obstacle may be the reason why a volume is missing.
     if obstacles.is_empty() {
-        obstacles.extend(deployed::missing_external_volumes(&stack, &cluster.found));
+        obstacles.extend(deployed::missing_external_volumes(&stack, &cluster.project));
     }
-    obstacles.extend(of_other_profile(&project, &cluster).filter(|_| args.remove_orphans));
+    if args.remove_orphans {
+        obstacles.extend(inactive_service_obstacle(&project, &cluster));
+    }
     // A dry run shows its plan first.
     if !args.dry_run {
-        reject(&obstacles)?;
+        fail_on_obstacles(&obstacles)?;
     }
     context.out.warn(&warnings);
     takeover::adopt_unnamed_volumes(&mut stack, &cluster, &mut findings);
@@ -128,9 +132,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     muster_compose::volumes::warn(&stack, &mut findings);
     usable(&findings, context.out)?;
-    for directory in placed.missing.iter().filter(|_| !args.dry_run) {
-        // It shows the managers which node this is. The engine creates it if this user may not.
-        let _ = std::fs::create_dir_all(directory);
+    if !args.dry_run {
+        for directory in &placed.missing_directories {
+            // The directory shows the managers which node this is. If this user may not create it, the engine does.
+            let _ = std::fs::create_dir_all(directory);
+        }
     }
     let deployment = StackDeployment {
         stack,
@@ -149,15 +155,18 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         notes: placed.notes,
         unset_variables: deployed::unset_variables(&findings),
     };
-    let deployed = deployment.run(&daemon, context).await;
-    deployed.inspect_err(|_| context.out.warn(&obstacles))?;
+    if let Err(error) = deployment.run(&daemon, context).await {
+        // Only a dry run gets here with obstacles, and they may explain its error.
+        context.out.warn(&obstacles);
+        return Err(error);
+    }
     if args.dry_run {
-        return reject(&obstacles);
+        return fail_on_obstacles(&obstacles);
     }
     addresses::print(&project.compose_name, args.quiet, &daemon, context).await
 }
 
-fn reject(obstacles: &[String]) -> Result<(), Error> {
+fn fail_on_obstacles(obstacles: &[String]) -> Result<(), Error> {
     if obstacles.is_empty() {
         return Ok(());
     }
@@ -167,73 +176,75 @@ fn reject(obstacles: &[String]) -> Result<(), Error> {
     )))
 }
 
-/// Returns the obstacle to --remove-orphans: Compose counts no service of the file as an orphan.
-fn of_other_profile(project: &Project, cluster: &ClusterView) -> Option<String> {
-    let mut names = project
+/// Returns an obstacle if `--remove-orphans` would remove a deployed service of an inactive profile. Docker Compose
+/// does not count any service of the files as an orphan.
+fn inactive_service_obstacle(project: &Project, cluster: &ClusterView) -> Option<String> {
+    let mut inactive_names = project
         .inactive
         .keys()
         .map(|key| service_name(&project.compose_name, key));
-    let name = names.find(|name| cluster.service(name).is_some())?;
+    let name = inactive_names.find(|name| cluster.service(name).is_some())?;
     Some(format!(
         "--remove-orphans would remove {name}, which belongs to another profile; add that profile with --profile, \
          or first run `muster service rm {name}`"
     ))
 }
 
+/// Queries what the cluster has of the project in the directory `dir`.
 async fn survey(
     stack: &Stack,
     dir: &Path,
     daemon: &Daemon,
     context: &Context<'_>,
 ) -> Result<ClusterView, Error> {
-    let mounts = stack
+    let volume_names = stack
         .services
         .values()
-        .flat_map(|one| &one.spec.task.container.mounts);
-    let volumes = mounts.filter(|mount| mount.volume_options().is_some());
-    let written = stack.project_mounts.iter().filter(|one| !one.read_only);
-    let identity = || {
-        context.host.socket()?;
-        Some(v1::DirectoryIdentity {
-            hostname: nix::unistd::gethostname().ok()?.into_string().ok()?,
-            path: dir.to_str()?.to_owned(),
-            inode: dir.metadata().ok()?.ino(),
-        })
-    };
+        .flat_map(|service| &service.spec.task.container.mounts)
+        .filter(|mount| mount.volume_options().is_some())
+        .filter_map(Mount::data_source);
+    let writable_mounts = stack.project_mounts.iter().filter(|mount| !mount.read_only);
     let request = v1::FindProjectRequest {
         stack: stack.name.clone(),
-        volumes: volumes
-            .filter_map(Mount::data_source)
-            .map(str::to_owned)
-            .collect(),
-        sources: written.map(|one| one.source.clone()).collect(),
-        directory: identity(),
+        volumes: volume_names.map(str::to_owned).collect(),
+        sources: writable_mounts.map(|mount| mount.source.clone()).collect(),
+        directory: directory_identity(dir, context),
     };
-    let found = daemon.stacks().find_project(request).await?.into_inner();
-    let mut services: Vec<_> = objects::services(daemon)
+    let project = daemon.stacks().find_project(request).await?.into_inner();
+    let services: Vec<_> = objects::services(daemon)
         .await?
         .into_iter()
         .map(|service| service.spec)
+        .filter(|spec| owner(&spec.labels) == Some(&stack.name))
         .collect();
-    services.retain(|spec| owner(&spec.labels) == Some(&stack.name));
-    let mut ownerless = Vec::new();
-    if services.is_empty()
-        || found
-            .nodes
-            .values()
-            .any(|project| !project.containers.is_empty())
-    {
-        let volumes = daemon.list_volumes(Vec::new(), false).await?.into_iter();
-        let pinned = volumes.filter(|volume| !volume.id.is_empty());
-        ownerless.extend(
-            pinned
-                .filter(|volume| owner(&volume.labels).is_none())
-                .map(|volume| volume.name),
-        );
+
+    let has_compose_containers = project
+        .nodes
+        .values()
+        .any(|node| !node.containers.is_empty());
+    let mut ownerless_volumes = Vec::new();
+    if services.is_empty() || has_compose_containers {
+        for volume in daemon.list_volumes(Vec::new(), false).await? {
+            let is_pinned = !volume.id.is_empty();
+            if is_pinned && owner(&volume.labels).is_none() {
+                ownerless_volumes.push(volume.name);
+            }
+        }
     }
     Ok(ClusterView {
-        found,
+        project,
         services,
-        ownerless,
+        ownerless_volumes,
+    })
+}
+
+/// Describes the directory so that a node can tell whether it sees the same one. Returns `None` if the command is
+/// not connected through a local socket.
+fn directory_identity(dir: &Path, context: &Context<'_>) -> Option<v1::DirectoryIdentity> {
+    context.host.socket()?;
+    Some(v1::DirectoryIdentity {
+        hostname: nix::unistd::gethostname().ok()?.into_string().ok()?,
+        path: dir.to_str()?.to_owned(),
+        inode: dir.metadata().ok()?.ino(),
     })
 }

@@ -1,12 +1,10 @@
-//! `muster stack allow`.
+//! `muster stack allow` changes and lists the grants of a stack. A grant lets the tokens of a stack use something that
+//! the stack does not own, such as a port or a path of the hosts. The managers store and enforce the grants.
 
 use muster_proto::v1;
-use muster_types::{
-    access::{Grant, GrantKind},
-    task::SettingsLevel,
-};
+use muster_types::access::{Grant, GrantKind};
 
-use crate::{context::Context, error::Error, spec::managers};
+use crate::{connect::Daemon, context::Context, error::Error};
 
 /// Let the tokens of a stack use something outside of it, and print its grants
 ///
@@ -83,12 +81,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         (GrantKind::Device, args.device),
         (GrantKind::Image, args.image),
     ];
-    let grants = flags
-        .iter()
-        .flat_map(|(kind, values)| values.iter().map(|value| Grant::parse(*kind, value)));
-    let grants: Vec<_> = grants
-        .collect::<Result<_, _>>()
-        .map_err(|error| Error::Usage(error.to_string()))?;
+    let mut grants = Vec::new();
+    for (kind, values) in &flags {
+        for value in values {
+            let grant =
+                Grant::parse(*kind, value).map_err(|error| Error::Usage(error.to_string()))?;
+            grants.push(grant);
+        }
+    }
     if args.revoke && grants.is_empty() {
         return Err(Error::Usage(
             "--revoke needs the grants to take back; name them as in --port 8000".to_owned(),
@@ -102,9 +102,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
-    if stack.is_empty() {
-        managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
-    } else if !grants.is_empty() {
+    if !grants.is_empty() {
         let request = v1::UpdateGrantsRequest {
             stack: stack.clone(),
             grants: grants.iter().map(Into::into).collect(),
@@ -112,38 +110,53 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         };
         daemon.access().update_grants(request).await?;
     }
-    for grant in grants.iter().filter(|grant| !revoke && grant.equals_root()) {
-        context.out.warn(&[format!(
-            "with {grant}, the stack's deployers can become root on a host, and so take over the cluster; \
-             --revoke takes it back"
-        )]);
+    if !revoke {
+        for grant in grants.iter().filter(|grant| grant.equals_root()) {
+            context.out.warn(&[format!(
+                "with {grant}, the stack's deployers can become root on a host, and so take over the cluster; \
+                 --revoke takes it back"
+            )]);
+        }
     }
-    let listed = daemon
+    print_grants(&stack, &daemon, context).await
+}
+
+/// Prints the grants of one stack, or those of all stacks if `stack` is empty.
+async fn print_grants(
+    stack: &str,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let lists_all_stacks = stack.is_empty();
+    let request = v1::AccessObjectName {
+        name: stack.to_owned(),
+    };
+    let wire_grants = daemon
         .access()
-        .list_grants(v1::AccessObjectName {
-            name: stack.clone(),
-        })
+        .list_grants(request)
         .await?
         .into_inner()
         .grants;
-    if listed.is_empty() {
-        context.out.note(if stack.is_empty() {
+    if wire_grants.is_empty() {
+        context.out.note(if lists_all_stacks {
             "no stack has grants"
         } else {
             "the stack has no grants of its own"
         });
     }
-    for (owner, grant) in listed
-        .into_iter()
-        .filter_map(|one| Some((one.stack.clone(), Grant::try_from(one).ok()?)))
-    {
-        context
-            .out
-            .line(match (stack.is_empty(), grant.equals_root()) {
-                (false, _) => grant.to_string(),
-                (true, false) => format!("{owner} {grant}"),
-                (true, true) => format!("{owner} {grant} (equals root)"),
-            })?;
+    for wire_grant in wire_grants {
+        let owner = wire_grant.stack.clone();
+        let Ok(grant) = Grant::try_from(wire_grant) else {
+            continue;
+        };
+        let line = if !lists_all_stacks {
+            grant.to_string()
+        } else if grant.equals_root() {
+            format!("{owner} {grant} (equals root)")
+        } else {
+            format!("{owner} {grant}")
+        };
+        context.out.line(line)?;
     }
     Ok(())
 }

@@ -1,9 +1,15 @@
-//! `muster stack build`, and the images of `stack deploy`. Builds run on this machine, and never on the nodes.
+//! `muster stack build`, and the builds of `muster stack deploy` and `muster up`.
+//!
+//! Builds run on this machine, and never on the nodes. No image is pushed unless all builds have succeeded, and an
+//! image that the cluster has already is not pushed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_archive::LocalImage;
-use muster_compose::{Dialect, Findings, Stack, build::Builds};
+use muster_compose::{
+    Dialect, Findings, Stack,
+    build::{BuildCommand, Builds},
+};
 use muster_types::placement::go_architecture;
 
 use super::{
@@ -34,10 +40,10 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     deploy::check_name(&args.stack)?;
     let mut findings = Findings::default();
-    let stack = args
+    let project = args
         .files
-        .load(Some(&args.stack), context.environment, &mut findings)
-        .stack(&args.stack, &mut findings);
+        .load(Some(&args.stack), context.environment, &mut findings);
+    let stack = project.stack(&args.stack, &mut findings);
     let builds = args
         .files
         .builds(&stack, context.environment, &mut findings);
@@ -48,13 +54,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .out
             .note("no service has build:, so there is nothing to build");
     }
-    build_and_push(&builds, &context.connect().await?, context).await?;
-    builds
-        .iter()
-        .try_for_each(|(name, _)| context.out.line(name))
+    let daemon = context.connect().await?;
+    build_and_push(&builds, &daemon, context).await?;
+    for (name, _) in &builds {
+        context.out.line(name)?;
+    }
+    Ok(())
 }
 
-/// Pushes nothing unless all builds succeed.
+/// Runs all builds, and then pushes the images that differ from the cluster's.
 pub(super) async fn build_and_push(
     builds: &Builds,
     daemon: &Daemon,
@@ -66,7 +74,7 @@ pub(super) async fn build_and_push(
     Ok(())
 }
 
-/// Returns the images that differ from the cluster's, by name.
+/// Runs all builds. Returns the images that differ from the cluster's, by name.
 pub(super) async fn build(
     builds: &Builds,
     daemon: &Daemon,
@@ -75,123 +83,168 @@ pub(super) async fn build(
     if builds.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let builder = ImageBuilder::installed(context.environment)
+    let Some(builder) = ImageBuilder::installed(context.environment)
         .into_iter()
         .next()
-        .ok_or_else(|| {
-            Error::Failed(
-                "nothing was changed: there is no builder on this machine; install docker, podman \
-                 or buildah, and check MUSTER_BUILDER"
-                    .to_owned(),
-            )
-        })?;
-    let nodes = daemon
-        .nodes()
-        .await?
-        .into_iter()
-        .filter_map(|node| node.description)
-        .filter(|node| !node.arch.is_empty());
-    let of_nodes: Vec<_> = nodes
-        .map(|node| format!("{}/{}", node.os, go_architecture(&node.arch)))
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect();
-    let own = format!("linux/{}", go_architecture(std::env::consts::ARCH));
-    let mut images = BTreeMap::new();
+    else {
+        return Err(Error::Failed(
+            "nothing was changed: there is no builder on this machine; install docker, podman \
+             or buildah, and check MUSTER_BUILDER"
+                .to_owned(),
+        ));
+    };
+    let node_platforms = node_platforms(daemon).await?;
     let names = builds.iter().map(|(name, _)| name.clone()).collect();
-    for ((name, known), (_, build)) in share::locate(daemon, names).await?.into_iter().zip(builds) {
-        let mut image = LocalImage::default();
+    let locations = share::locate(daemon, names).await?;
+    let mut changed_images = BTreeMap::new();
+    for ((name, location), (_, build)) in locations.into_iter().zip(builds) {
         let platforms = if build.platforms.is_empty() {
-            &of_nodes
+            &node_platforms
         } else {
             &build.platforms
         };
-        for platform in platforms {
-            context.out.note(format_args!(
-                "building {name} for {platform} with {}",
-                builder.name
-            ));
-            // With a platform, podman queries the registries even for a base image that it has.
-            let built = builder
-                .build(
-                    &name,
-                    build,
-                    (platforms.len() > 1 || *platform != own).then_some(platform),
-                )
-                .await;
-            let id = built.map_err(|error| {
-                Error::Failed(format!(
-                    "nothing was changed: the build of {name} did not succeed, because {error}; \
-                     read its output above"
-                ))
-            })?;
-            if platforms.len() == 1 && known.configs == std::slice::from_ref(&id) {
-                break;
-            }
-            builder.save(&name, &mut image).await?;
-            if !image.ids.contains(&id) {
-                return Err(Error::Failed(format!(
-                    "nothing was changed: the image {name} that {} has is not the one that was \
-                     just built; repeat the command while nothing else builds that name",
-                    builder.name
-                )));
-            }
-        }
-        if image.variants.is_empty()
-            || image.configs().into_iter().collect::<BTreeSet<_>>()
-                == known.configs.into_iter().collect::<BTreeSet<_>>()
-        {
+        let image = build_image(
+            &builder,
+            &name,
+            build,
+            platforms,
+            &location.configs,
+            context,
+        )
+        .await?;
+        let built_configs: BTreeSet<_> = image.configs().into_iter().collect();
+        let cluster_configs: BTreeSet<_> = location.configs.into_iter().collect();
+        if image.variants.is_empty() || built_configs == cluster_configs {
             context.out.note(format_args!("image {name} is unchanged"));
             continue;
         }
-        images.insert(name, image);
+        changed_images.insert(name, image);
     }
-    Ok(images)
+    Ok(changed_images)
 }
 
-/// Shares the images that were not built now. One that only a build names must be in the cluster,
-/// because a stranger could have that name in a registry.
-pub(super) async fn provide_others(
+/// Returns the distinct platforms of the cluster's nodes, such as `linux/amd64`.
+async fn node_platforms(daemon: &Daemon) -> Result<Vec<String>, Error> {
+    let mut platforms = BTreeSet::new();
+    for node in daemon.nodes().await? {
+        if let Some(description) = node.description
+            && !description.arch.is_empty()
+        {
+            platforms.insert(format!(
+                "{}/{}",
+                description.os,
+                go_architecture(&description.arch)
+            ));
+        }
+    }
+    Ok(platforms.into_iter().collect())
+}
+
+/// Builds one image for each of the platforms, and exports the results from the builder.
+///
+/// `cluster_configs` has the ids of the variants that the cluster has under this name. If there is only one platform
+/// and its build equals the cluster's image, nothing is exported, and the result has no variants.
+async fn build_image(
+    builder: &ImageBuilder,
+    name: &str,
+    build: &BuildCommand,
+    platforms: &[String],
+    cluster_configs: &[String],
+    context: &mut Context<'_>,
+) -> Result<LocalImage, Error> {
+    let local_platform = format!("linux/{}", go_architecture(std::env::consts::ARCH));
+    let mut image = LocalImage::default();
+    for platform in platforms {
+        context.out.note(format_args!(
+            "building {name} for {platform} with {}",
+            builder.name
+        ));
+        // The platform is left out where possible. With one, podman queries the registries even for a base image that
+        // it has.
+        let needs_platform = platforms.len() > 1 || *platform != local_platform;
+        let platform_argument = needs_platform.then_some(platform.as_str());
+        let outcome = builder.build(name, build, platform_argument).await;
+        let id = outcome.map_err(|error| {
+            Error::Failed(format!(
+                "nothing was changed: the build of {name} did not succeed, because {error}; \
+                 read its output above"
+            ))
+        })?;
+        if platforms.len() == 1 && cluster_configs == std::slice::from_ref(&id) {
+            break;
+        }
+        builder.save(name, &mut image).await?;
+        if !image.ids.contains(&id) {
+            return Err(Error::Failed(format!(
+                "nothing was changed: the image {name} that {} has is not the one that was \
+                 just built; repeat the command while nothing else builds that name",
+                builder.name
+            )));
+        }
+    }
+    Ok(image)
+}
+
+/// Makes those images of the stack available to the nodes that are not among `builds`.
+///
+/// An image that only a build can provide must be in the cluster already. It is never pulled, because a stranger could
+/// have published an image under the same name.
+pub(super) async fn provide_unbuilt_images(
     stack: &Stack,
     builds: &Builds,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let mut named = Vec::new();
-    let mut required = Vec::new();
+    let mut build_only_images = Vec::new();
+    let mut plain_images = Vec::new();
     for service in stack.services.values() {
         let image = &service.spec.task.container.image;
+        if builds.iter().any(|(built_name, _)| built_name == image) {
+            continue;
+        }
         match &service.build {
-            _ if builds.iter().any(|(built, _)| built == image) => {}
-            // An earlier build on this machine must not replace a later one from elsewhere.
-            Some(build) if build.is_required => required.push(image.clone()),
-            Some(_) | None => named.push(image.as_str()),
+            // These are not taken from this machine, whose build may be older than one from elsewhere.
+            Some(build) if build.is_required => build_only_images.push(image.clone()),
+            Some(_) | None => plain_images.push(image.as_str()),
         }
     }
-    if !required.is_empty()
-        && let Some((name, _)) = share::locate(daemon, required)
-            .await?
-            .iter()
-            .find(|(_, known)| known.configs.is_empty())
-    {
-        let next = match stack.dialect {
-            Dialect::Swarm => "add --build",
-            Dialect::Compose => "leave --no-build out",
-        };
-        return Err(Error::Failed(format!(
-            "nothing was changed: the cluster has no image {name}; {next}"
-        )));
+    check_cluster_has(build_only_images, stack.dialect, daemon).await?;
+
+    let (unpulled_images, pullable_images): (BTreeSet<_>, _) = plain_images
+        .into_iter()
+        .partition(|image| is_never_pulled(stack, image));
+    let unpulled_images = unpulled_images.into_iter().map(str::to_owned).collect();
+    share::require(unpulled_images, daemon, context).await?;
+    share::local_images(pullable_images, daemon, context).await
+}
+
+/// Fails if the cluster lacks one of the images, and says how to build it.
+async fn check_cluster_has(
+    images: Vec<String>,
+    dialect: Dialect,
+    daemon: &Daemon,
+) -> Result<(), Error> {
+    if images.is_empty() {
+        return Ok(());
     }
-    let never_pulls = |image: &&str| {
-        let mut services = stack.services.values();
-        services.any(|one| one.never_pulls && one.spec.task.container.image == *image)
+    let locations = share::locate(daemon, images).await?;
+    let Some((name, _)) = locations
+        .iter()
+        .find(|(_, location)| location.configs.is_empty())
+    else {
+        return Ok(());
     };
-    let (unpulled, named): (BTreeSet<_>, _) = named.into_iter().partition(never_pulls);
-    share::require(
-        unpulled.into_iter().map(str::to_owned).collect(),
-        daemon,
-        context,
-    )
-    .await?;
-    share::local_images(named, daemon, context).await
+    let next_step = match dialect {
+        Dialect::Swarm => "add --build",
+        Dialect::Compose => "leave --no-build out",
+    };
+    Err(Error::Failed(format!(
+        "nothing was changed: the cluster has no image {name}; {next_step}"
+    )))
+}
+
+/// Returns whether a service of the stack forbids pulling the image from a registry.
+fn is_never_pulled(stack: &Stack, image: &str) -> bool {
+    let mut services = stack.services.values();
+    services.any(|service| service.never_pulls && service.spec.task.container.image == image)
 }

@@ -1,7 +1,8 @@
-//! `muster stack check`.
+//! `muster stack check` reports the errors, warnings and advice for a set of Compose files. It does not contact a
+//! cluster, so it cannot tell whether external networks, volumes, secrets and configs exist.
 
 use clap::ValueEnum;
-use muster_compose::{Finding, Findings, Severity, advice, finding, read, volumes};
+use muster_compose::{Finding, Findings, Severity, Stack, advice, finding, read, volumes};
 use muster_types::practice::Practice;
 use serde_json::json;
 
@@ -38,47 +39,40 @@ pub struct Args {
 
 pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut findings = Findings::default();
+    let inputs = ComposeEnvironment(context.environment);
     let project = args.files.load(None, context.environment, &mut findings);
     let mut stack = project.stack(project.name().unwrap_or(read::ANY_NAME), &mut findings);
-    stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
+    stack.read_files(&inputs, &mut findings);
     advice::add(&stack, &mut findings);
+    // Only the findings of the builds are needed.
     args.files
         .builds(&stack, context.environment, &mut findings);
     for (key, service) in &stack.services {
         if let Some(build) = &service.build {
             let dir = args.files.dir(context.environment);
             let path = format!("services.{key}.build");
-            build.advise(
-                &dir,
-                &path,
-                &ComposeEnvironment(context.environment),
-                &mut findings,
-            );
+            build.advise(&dir, &path, &inputs, &mut findings);
         }
     }
+
     let list = findings.list();
     match args.format {
         CheckFormat::Text => {
-            let lines = if args.all {
+            let shown_findings = if args.all {
                 list.clone()
             } else {
                 finding::summarized(list.clone())
             };
-            lines
-                .iter()
-                .try_for_each(|finding| context.out.line(finding))?;
+            for finding in &shown_findings {
+                context.out.line(finding)?;
+            }
             if !findings.has_errors() {
-                for (name, is_pinned) in volumes::pinned(&stack) {
-                    context.out.note(volumes::describe(name, is_pinned));
-                }
-                for name in volumes::on_hosts(&stack) {
-                    context.out.note(volumes::describe_on_host(&name));
-                }
+                describe_volumes(&stack, context);
                 context.out.note(files::summary(&list));
             }
         }
         CheckFormat::Json => {
-            let objects: Vec<_> = list.iter().map(object).collect();
+            let objects: Vec<_> = list.iter().map(finding_as_json).collect();
             context.out.line(format_args!("{:#}", json!(objects)))?;
         }
     }
@@ -89,7 +83,17 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
 }
 
-fn object(finding: &Finding) -> serde_json::Value {
+/// Prints for each volume of the stack whether it is pinned to a node.
+fn describe_volumes(stack: &Stack, context: &mut Context<'_>) {
+    for (name, is_pinned) in volumes::pinned(stack) {
+        context.out.note(volumes::describe(name, is_pinned));
+    }
+    for name in volumes::on_hosts(stack) {
+        context.out.note(volumes::describe_on_host(&name));
+    }
+}
+
+fn finding_as_json(finding: &Finding) -> serde_json::Value {
     let practice = match finding.level {
         Severity::Advice(practice) => practice.map(Practice::name),
         Severity::Error | Severity::Warning => None,

@@ -1,4 +1,4 @@
-//! `muster stack config`.
+//! `muster stack config` prints the merged Compose files. It does not contact a cluster.
 
 use clap::ValueEnum;
 use muster_compose::Findings;
@@ -35,10 +35,11 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut findings = Findings::default();
     let project = args.files.load(None, context.environment, &mut findings);
     files::usable(&findings, context.out)?;
-    // A file with a wrong value is no Compose file. One that only muster cannot deploy is printed.
-    let mut of_values = Findings::like(&findings);
-    drop(project.stack("stack", &mut of_values));
-    files::usable(&of_values.only_mistakes(), context.out)?;
+    // Reading the project as a stack checks its values. An invalid value is an error here, but a valid setting that
+    // muster does not support is still printed.
+    let mut value_findings = Findings::like(&findings);
+    drop(project.stack("stack", &mut value_findings));
+    files::usable(&value_findings.only_mistakes(), context.out)?;
     let text = match args.format {
         Language::Yaml => project.yaml(),
         Language::Json => project.json(),

@@ -1,4 +1,8 @@
-//! `muster stack deploy`.
+//! `muster stack deploy` reads Compose files and sends the stack to the managers. `muster up` reads its files by other
+//! rules, and then uses [`StackDeployment`] too.
+//!
+//! No image is pushed before the files have been checked, and before the request is known to fit its size limit. A dry
+//! run builds the images but pushes none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +11,7 @@ use muster_archive::LocalImage;
 use muster_compose::{
     Dialect, Findings, Stack,
     build::Builds,
-    stack::{ContentSource, DependencyCondition, StackNetwork},
+    stack::{ContentSource, DependencyCondition, StackFile, StackNetwork, StackService},
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
 use muster_types::{
@@ -29,7 +33,6 @@ use crate::{
     connect::Daemon,
     context::Context,
     error::Error,
-    spec::managers,
 };
 
 /// Images whose digest is looked up in their registry again.
@@ -93,7 +96,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         )],
     )?;
     let mut findings = Findings::default();
-    let (stack, builds) = read(&args, &mut findings, context).await?;
+    let (stack, builds) = read_stack(&args, &mut findings, context).await?;
     let daemon = context.connect().await?;
     let services = objects::services(&daemon).await?;
     project::check_is_no_project(&stack.name, services.iter().map(|service| &service.spec))
@@ -136,11 +139,13 @@ pub(in crate::commands) struct StackDeployment {
     pub stack: Stack,
     pub builds: Builds,
     pub flags: DeploymentFlags,
+    /// The objects of the deployed stack that the files do not have are removed.
     pub prunes: bool,
     pub resolve_image: ResolveImage,
     pub auth: AuthFlag,
-    /// For the plan.
+    /// Notes that are printed after the plan.
     pub notes: Vec<String>,
+    /// The variables that the files use, and that are not set on this machine.
     pub unset_variables: BTreeSet<String>,
 }
 
@@ -152,31 +157,27 @@ impl StackDeployment {
     ) -> Result<(), Error> {
         let stack = &self.stack;
         let builds = &self.builds;
-        let specs = || stack.services.values().map(|service| &service.spec);
-        let settings = specs().map(managers::level).max();
-        managers::check_settings(daemon, settings.unwrap_or_default()).await?;
-        if specs().any(|spec| spec.uses_routing()) {
-            managers::check_routes(daemon).await?;
-        }
-        let images = specs().map(|spec| spec.task.container.image.as_str());
-        // An older leader deploys no stack, so it must not store the credentials.
-        let credentials = self
-            .auth
-            .credentials_for(images, true, daemon, context)
-            .await?;
-        let built = if self.flags.dry_run {
+        let specs = stack.services.values().map(|service| &service.spec);
+        let images = specs.map(|spec| spec.task.container.image.as_str());
+        let credentials = self.auth.credentials(images, daemon, context).await?;
+        // A dry run pushes nothing, so its request has to describe the images that a real run would push.
+        let unpushed_images = if self.flags.dry_run {
             super::build::build(builds, daemon, context).await?
         } else {
             BTreeMap::new()
         };
         let request = v1::DeployStackRequest {
             stack: stack.name.clone(),
-            target: Some(Target::Spec(spec(&self, &credentials, &built))),
+            target: Some(Target::Spec(stack_spec(
+                &self,
+                &credentials,
+                &unpushed_images,
+            ))),
             restore_secrets: false,
         };
         if request.encoded_len() > REQUEST_BYTES_MAX {
-            let [size, max] =
-                [request.encoded_len(), REQUEST_BYTES_MAX].map(|bytes| show::bytes(bytes as u64));
+            let size = show::bytes(request.encoded_len() as u64);
+            let max = show::bytes(REQUEST_BYTES_MAX as u64);
             return Err(Error::Failed(format!(
                 "the stack has {size} with its secrets and configs, and {max} are allowed; create \
                  large ones separately, and mark them as external"
@@ -184,69 +185,35 @@ impl StackDeployment {
         }
         if !self.flags.dry_run {
             super::build::build_and_push(builds, daemon, context).await?;
-            super::build::provide_others(stack, builds, daemon, context).await?;
+            super::build::provide_unbuilt_images(stack, builds, daemon, context).await?;
         }
+        let mut notes = self.notes;
+        notes.extend(volume_notes::notes(stack, daemon).await?);
         let deployment = Deployment {
             request,
             flags: self.flags,
-            notes: [self.notes, volume_notes::notes(stack, daemon).await?].concat(),
+            notes,
         };
         deployment.run(daemon, context).await
     }
 }
 
-fn spec(
-    args: &StackDeployment,
+/// Converts the stack to the form in which the managers receive it.
+fn stack_spec(
+    deployment: &StackDeployment,
     credentials: &DeployCredentials,
-    built: &BTreeMap<String, LocalImage>,
+    unpushed_images: &BTreeMap<String, LocalImage>,
 ) -> v1::StackSpec {
-    let stack = &args.stack;
-    let all = stack.services.values().flat_map(|one| &one.depends_on);
-    let awaited = all.filter(|on| on.condition == DependencyCondition::Healthy);
-    let awaited: BTreeSet<_> = awaited.map(|on| &on.service).collect();
-    let services = stack.services.iter().map(|(key, service)| {
-        let dependencies = service.depends_on.iter();
-        let dependencies = dependencies
-            .filter_map(|on| Some((&stack.services.get(&on.service)?.spec, on.condition)));
-        let owner = service.spec.task.container.options.network_of.as_ref();
-        let started = dependencies.clone().filter(|(on, condition)| {
-            *condition == DependencyCondition::Started
-                && (stack.dialect == Dialect::Compose || owner == Some(&on.name))
-        });
-        let built = built.get(&service.spec.task.container.image).into_iter();
-        v1::StackService {
-            built: built
-                .flat_map(|image| &image.variants)
-                .map(Into::into)
-                .collect(),
-            spec: Some((&service.spec).into()),
-            depends_on: dependencies.map(|(on, _)| on.name.clone()).collect(),
-            only_started: started.map(|(on, _)| on.name.clone()).collect(),
-            resolves_image: stack.always_pulled.contains(key),
-            needs_health_check: awaited.contains(key),
-            keep_scale: !service.has_replicas,
-            lacks_failure_action: service.unset.failure_action,
-            lacks_order: service.unset.order,
-            lacks_rollback_order: service.unset.rollback_order,
-            login: credentials.of_image(&service.spec.task.container.image),
-        }
-    });
+    let stack = &deployment.stack;
+    let services = stack
+        .services
+        .iter()
+        .map(|(key, service)| wire_service(stack, key, service, credentials, unpushed_images));
     let networks = stack.networks.values().filter_map(|network| match network {
         StackNetwork::Own(spec) => Some((&**spec).into()),
         StackNetwork::External(_) => None,
     });
-    let files = stack.files.iter().map(|file| v1::StackFile {
-        spec: Some((&file.spec).into()),
-        content: match &file.content {
-            ContentSource::Bytes(bytes) => Some(v1::FileContent {
-                bytes: bytes.clone(),
-            }),
-            // `read` has replaced each path with its content.
-            ContentSource::External | ContentSource::Deployed | ContentSource::Path(_) => None,
-        },
-        keeps_content: file.content == ContentSource::Deployed,
-    });
-    let resolve_images = match args.resolve_image {
+    let resolve_images = match deployment.resolve_image {
         ResolveImage::Always => ResolveImages::Always,
         ResolveImage::Changed => ResolveImages::Changed,
         ResolveImage::Never => ResolveImages::Never,
@@ -254,16 +221,85 @@ fn spec(
     v1::StackSpec {
         services: services.collect(),
         networks: networks.collect(),
-        files: files.collect(),
-        prune: args.prunes,
+        files: stack.files.iter().map(wire_file).collect(),
+        prune: deployment.prunes,
         pause_on_failure: stack.pauses_on_failure,
         resolve_images: resolve_images.into(),
-        unset_variables: args.unset_variables.iter().cloned().collect(),
+        unset_variables: deployment.unset_variables.iter().cloned().collect(),
     }
 }
 
-/// Reads the files. It queries the cluster only for a secret whose file is missing.
-async fn read(
+/// Converts the service that has `key` in the Compose files.
+fn wire_service(
+    stack: &Stack,
+    key: &str,
+    service: &StackService,
+    credentials: &DeployCredentials,
+    unpushed_images: &BTreeMap<String, LocalImage>,
+) -> v1::StackService {
+    let container = &service.spec.task.container;
+    let network_owner = container.options.network_of.as_ref();
+    let mut depends_on = Vec::new();
+    let mut only_started = Vec::new();
+    for dependency in &service.depends_on {
+        let Some(required_service) = stack.services.get(&dependency.service) else {
+            continue;
+        };
+        let name = &required_service.spec.name;
+        depends_on.push(name.clone());
+        if dependency.condition == DependencyCondition::Started
+            && (stack.dialect == Dialect::Compose || network_owner == Some(name))
+        {
+            only_started.push(name.clone());
+        }
+    }
+    let built = match unpushed_images.get(&container.image) {
+        Some(image) => image.variants.iter().map(Into::into).collect(),
+        None => Vec::new(),
+    };
+    v1::StackService {
+        built,
+        spec: Some((&service.spec).into()),
+        depends_on,
+        only_started,
+        resolves_image: stack.always_pulled.contains(key),
+        needs_health_check: must_become_healthy(stack, key),
+        keep_scale: !service.has_replicas,
+        lacks_failure_action: service.unset.failure_action,
+        lacks_order: service.unset.order,
+        lacks_rollback_order: service.unset.rollback_order,
+        login: credentials.of_image(&container.image),
+    }
+}
+
+/// Returns whether any service of the stack waits until the service with this key is healthy.
+fn must_become_healthy(stack: &Stack, key: &str) -> bool {
+    let mut dependencies = stack
+        .services
+        .values()
+        .flat_map(|service| &service.depends_on);
+    dependencies.any(|dependency| {
+        dependency.condition == DependencyCondition::Healthy && dependency.service == key
+    })
+}
+
+fn wire_file(file: &StackFile) -> v1::StackFile {
+    let content = match &file.content {
+        ContentSource::Bytes(bytes) => Some(v1::FileContent {
+            bytes: bytes.clone(),
+        }),
+        // `deployed::read_files` has replaced each path with its content.
+        ContentSource::External | ContentSource::Deployed | ContentSource::Path(_) => None,
+    };
+    v1::StackFile {
+        spec: Some((&file.spec).into()),
+        content,
+        keeps_content: file.content == ContentSource::Deployed,
+    }
+}
+
+/// Reads and checks the Compose files. It queries the cluster only for a secret whose file is missing.
+async fn read_stack(
     args: &Args,
     findings: &mut Findings,
     context: &mut Context<'_>,
@@ -285,32 +321,34 @@ async fn read(
     Ok((stack, builds))
 }
 
+/// Fails if the files name a context, and the command goes to another one.
 pub(in crate::commands) fn check_context(
     stack: &Stack,
     context: &Context<'_>,
 ) -> Result<(), Error> {
-    let used = crate::commands::contexts::name_of(&context.host);
-    let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) else {
+    let current = crate::commands::contexts::name_of(&context.host);
+    let Some(required) = &stack.context else {
         return Ok(());
     };
-    let next = if ContextFile::read(context.environment)?
-        .names()
-        .contains(wanted)
-    {
+    if *required == current {
+        return Ok(());
+    }
+    let context_file = ContextFile::read(context.environment)?;
+    let next_step = if context_file.names().contains(required) {
         "name that one with --context"
-    } else if context.host.given_name.as_ref() == Some(wanted) {
+    } else if context.host.given_name.as_ref() == Some(required) {
         // A CI job has no stored contexts, and gives its address a name in this way.
         return Ok(());
     } else {
         "create it with `muster context add`, or set MUSTER_CONTEXT to its name beside MUSTER_HOST"
     };
     Err(Error::Failed(format!(
-        "nothing was changed: the file is for the context {}, and this command goes to {used}; {next}",
-        QuotedInput(wanted)
+        "nothing was changed: the file is for the context {}, and this command goes to {current}; {next_step}",
+        QuotedInput(required)
     )))
 }
 
-/// Checks a name that becomes the beginning of other names.
+/// Checks the name of a stack, which becomes the prefix of the names of its objects.
 pub(in crate::commands) fn check_name(name: &str) -> Result<(), Error> {
     if stack::is_valid_name(name) {
         return Ok(());

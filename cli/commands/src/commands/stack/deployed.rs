@@ -1,6 +1,7 @@
 //! Compares a stack that was read from its files with what the cluster has, for `stack deploy` and `muster up`.
 //!
-//! Only the client knows that a file or a variable is missing on its machine, or that a volume is external.
+//! The managers cannot make these checks. Only the client knows that a file or a variable is missing on its machine,
+//! or that a volume is external.
 
 use std::{collections::BTreeSet, io::ErrorKind};
 
@@ -19,22 +20,22 @@ pub(in crate::commands) async fn read_files(
     context: &mut Context<'_>,
 ) {
     let inputs = ComposeEnvironment(context.environment);
-    let mut missing = Vec::new();
+    let mut missing_files = Vec::new();
     for file in &mut stack.files {
         if let (FileKind::Secret, ContentSource::Path(path)) = (file.spec.kind, &file.content)
             && inputs
                 .read(path, 0)
                 .is_err_and(|error| error.kind() == ErrorKind::NotFound)
         {
-            missing.push(file);
+            missing_files.push(file);
         }
     }
     // Without a cluster, the missing file is the error to report.
-    if !missing.is_empty()
+    if !missing_files.is_empty()
         && let Ok(daemon) = context.connect().await
         && let Ok(secrets) = daemon.files(FileKind::Secret).await
     {
-        for file in missing {
+        for file in missing_files {
             let name = &file.spec.name;
             let mut specs = secrets.iter().map(|secret| &secret.spec);
             if specs.any(|spec| spec.name == *name && owner(&spec.labels) == Some(&stack.name)) {
@@ -61,17 +62,23 @@ pub(in crate::commands) fn unset_variables(findings: &Findings) -> BTreeSet<Stri
     unset
 }
 
-/// Rejects the external volumes that the cluster lacks, and that no deployed service mounts yet.
+/// Fails if the stack mounts an external volume that no node has. Volumes that a deployed service mounts already are
+/// not checked.
 pub(super) async fn check_external_volumes<'a>(
     stack: &Stack,
-    deployed: impl Iterator<Item = &'a ServiceSpec>,
+    deployed_specs: impl Iterator<Item = &'a ServiceSpec>,
     daemon: &Daemon,
 ) -> Result<(), Error> {
-    let in_use = mounted(deployed);
-    let wanted = mounted(stack.services.values().map(|service| &service.spec));
-    let external = stack.volumes.values().filter(|volume| volume.is_external);
-    let mut volumes: Vec<String> = external.map(|volume| volume.name.clone()).collect();
-    volumes.retain(|name| wanted.contains(name.as_str()) && !in_use.contains(name.as_str()));
+    let deployed_volumes = mounted_volumes(deployed_specs);
+    let stack_volumes = mounted_volumes(stack.services.values().map(|service| &service.spec));
+    let volumes: Vec<String> = stack
+        .volumes
+        .values()
+        .filter(|volume| volume.is_external)
+        .filter(|volume| stack_volumes.contains(volume.name.as_str()))
+        .filter(|volume| !deployed_volumes.contains(volume.name.as_str()))
+        .map(|volume| volume.name.clone())
+        .collect();
     if volumes.is_empty() {
         return Ok(());
     }
@@ -80,32 +87,35 @@ pub(super) async fn check_external_volumes<'a>(
         volumes,
         ..v1::FindProjectRequest::default()
     };
-    let found = daemon.stacks().find_project(request).await?.into_inner();
-    match missing_external_volumes(stack, &found) {
+    let cluster_project = daemon.stacks().find_project(request).await?.into_inner();
+    match missing_external_volumes(stack, &cluster_project) {
         Some(obstacle) => Err(Error::Failed(format!("nothing was changed: {obstacle}"))),
         None => Ok(()),
     }
 }
 
-fn mounted<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a str> {
+fn mounted_volumes<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a str> {
     let mounts = specs.flat_map(|spec| &spec.task.container.mounts);
     mounts.filter_map(Mount::data_source).collect()
 }
 
-/// No external volume is created, so a typo in its name starts no empty database.
+/// Returns an error message if the cluster lacks external volumes of the stack. A deployment never creates such a
+/// volume, so a typo in its name cannot start an empty database.
 pub(in crate::commands) fn missing_external_volumes(
     stack: &Stack,
-    found: &v1::FindProjectResponse,
+    cluster_project: &v1::FindProjectResponse,
 ) -> Option<String> {
-    let external = stack
+    let missing_names: Vec<&str> = stack
         .volumes
         .values()
-        .filter(|volume| volume.is_external && !volume.name.contains("{{"));
-    let missing = external.filter(|volume| found.missing_volumes.contains(&volume.name));
-    let missing: Vec<&str> = missing.map(|volume| volume.name.as_str()).collect();
+        .filter(|volume| volume.is_external && !volume.name.contains("{{"))
+        .filter(|volume| cluster_project.missing_volumes.contains(&volume.name))
+        .map(|volume| volume.name.as_str())
+        .collect();
+    let example = missing_names.first()?;
     Some(format!(
         "no node has these external volumes: {}; check the names, or create each as in `muster volume create {}`",
-        missing.join(", "),
-        missing.first()?
+        missing_names.join(", "),
+        example
     ))
 }

@@ -1,5 +1,8 @@
-//! Sends a deployment or a rollback to the managers, shows their plan, and follows it. The managers complete
-//! it without this client.
+//! Sends a deployment or a rollback to the managers, shows their plan, and follows its progress. `muster stack deploy`,
+//! `muster stack rollback` and `muster up` all end here.
+//!
+//! Once the managers have accepted a deployment, they complete it without this client. An interrupted command therefore
+//! changes nothing about the outcome, and its error says where to find that outcome.
 
 mod hook_output;
 pub mod plan;
@@ -13,7 +16,6 @@ use muster_proto::{
     v1::{self, stack_change::Operation, stack_revision, stack_step},
 };
 use muster_types::stack::owner;
-use tonic::Status;
 
 use self::{hook_output::HookOutput, progress::StepProgress};
 use super::objects;
@@ -22,6 +24,7 @@ use crate::{
     connect::{Daemon, retry},
     context::Context,
     error::Error,
+    object::Service,
     view::{closed_ports, primary},
     wait::follow::{ResumingStream, StreamEvent},
 };
@@ -42,6 +45,7 @@ pub struct DeploymentFlags {
     pub quiet: bool,
 }
 
+/// A request to deploy or roll back a stack, and how to report it.
 #[derive(Debug)]
 pub(super) struct Deployment {
     pub(super) request: v1::DeployStackRequest,
@@ -52,58 +56,38 @@ pub(super) struct Deployment {
 
 impl Deployment {
     pub(super) async fn run(self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
-        let stack = &self.request.stack;
         if self.flags.dry_run {
-            let send = async || {
-                let planned = daemon.stacks().plan_stack(self.request.clone()).await;
-                Ok(planned.map_err(rejected)?.into_inner())
-            };
-            let planned = retry::when_overtaken(send).await?;
-            if let Some(v1::deploy_stack_request::Target::Spec(spec)) = &self.request.target
-                && !planned.knows_builds
-                && spec.services.iter().any(|one| !one.built.is_empty())
-            {
-                return Err(Error::Failed(
-                    "the leader runs an older muster, which cannot plan with a new build; upgrade \
-                     all managers, or run `muster stack build` and leave out --build"
-                        .to_owned(),
-                ));
-            }
-            context.out.warn(&planned.warnings);
-            let lines = plan::lines(&self.request, &planned, &self.notes)?;
-            return lines.iter().try_for_each(|line| context.out.line(line));
+            return self.print_plan_only(daemon, context).await;
         }
-        let begun = self.begin(daemon, context).await?;
-        let plan = begun.plan.unwrap_or_default();
+        let stack = &self.request.stack;
+        let accepted = self.begin(daemon, context).await?;
+        let plan = accepted.plan.unwrap_or_default();
         if !self.flags.quiet {
-            let lines = plan::lines(&self.request, &plan, &self.notes)?;
-            lines.iter().for_each(|line| context.out.note(line));
+            for line in plan::lines(&self.request, &plan, &self.notes)? {
+                context.out.note(line);
+            }
         }
         context.out.warn(&plan.warnings);
-        let revision = begun.revision;
-        let mut is_finished = true;
-        if !begun.unchanged {
-            let mut progress = StepProgress::new(self.flags.quiet, self.is_rollback());
-            // The signal comes first, so an interrupted command never reports a success.
-            let last = tokio::select! {
-                biased;
-                _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted".to_owned())),
-                last = self.follow(revision, &mut progress, daemon, context) => last,
-            };
-            context.out.leave_live(&[]);
-            let last = last.map_err(|error| {
-                Error::Failed(format!(
-                    "{error}\nthe managers continue with revision {revision} of stack {stack}; \
-                     `muster stack history {stack}` shows its outcome, and `muster stack rollback \
-                     {stack}` undoes it"
-                ))
-            })?;
-            is_finished = progress::outcome(stack, &last).map_err(Error::Failed)?;
-        }
+
+        let revision = accepted.revision;
+        let is_finished = if accepted.unchanged {
+            true
+        } else {
+            self.wait_for_outcome(revision, daemon, context).await?
+        };
         if !self.flags.detach {
             self.check_services(&plan, daemon, context).await?;
         }
-        let done = match plan.returns_to {
+        if self.flags.quiet {
+            return Ok(());
+        }
+
+        let revision_state = if accepted.unchanged {
+            "unchanged"
+        } else {
+            "recorded"
+        };
+        let stack_state = match plan.returns_to {
             _ if self.flags.detach || !is_finished => {
                 format!("is accepted; watch it with `muster stack services {stack}`")
             }
@@ -111,18 +95,58 @@ impl Deployment {
             None if self.is_rollback() => "is rolled back".to_owned(),
             None => "is deployed".to_owned(),
         };
-        if !self.flags.quiet {
-            let fate = if begun.unchanged {
-                "unchanged"
-            } else {
-                "recorded"
-            };
-            context
-                .out
-                .note(format_args!("revision {revision} is {fate}"));
-            context.out.note(format_args!("stack {stack} {done}"));
+        context
+            .out
+            .note(format_args!("revision {revision} is {revision_state}"));
+        context
+            .out
+            .note(format_args!("stack {stack} {stack_state}"));
+        Ok(())
+    }
+
+    /// Requests the plan of a dry run, and prints it to standard output.
+    async fn print_plan_only(
+        &self,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let send = async || {
+            let response = daemon.stacks().plan_stack(self.request.clone()).await;
+            Ok(response?.into_inner())
+        };
+        let plan = retry::when_overtaken(send).await?;
+        context.out.warn(&plan.warnings);
+        for line in plan::lines(&self.request, &plan, &self.notes)? {
+            context.out.line(line)?;
         }
         Ok(())
+    }
+
+    /// Shows the progress of the revision, and fails if its deployment fails. Returns `false` if the deployment is
+    /// still in progress, which happens with `--detach`.
+    async fn wait_for_outcome(
+        &self,
+        revision: u64,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<bool, Error> {
+        let stack = &self.request.stack;
+        let mut progress = StepProgress::new(self.flags.quiet, self.is_rollback());
+        // The signal comes first, so an interrupted command never reports a success.
+        let outcome = tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted".to_owned())),
+            outcome = self.follow(revision, &mut progress, daemon, context) => outcome,
+        };
+        context.out.leave_live(&[]);
+        match outcome {
+            Ok(last_response) => progress::outcome(stack, &last_response).map_err(Error::Failed),
+            Err(error) => Err(Error::Failed(format!(
+                "{error}\nthe managers continue with revision {revision} of stack {stack}; \
+                 `muster stack history {stack}` shows its outcome, and `muster stack rollback \
+                 {stack}` undoes it"
+            ))),
+        }
     }
 
     fn is_rollback(&self) -> bool {
@@ -132,7 +156,7 @@ impl Deployment {
         )
     }
 
-    /// Waits for its turn if another deployment of the stack is in progress.
+    /// Sends the request. If another deployment of the stack is in progress, waits for its end and sends it again.
     async fn begin(
         &self,
         daemon: &Daemon,
@@ -142,21 +166,23 @@ impl Deployment {
         loop {
             let send = async || {
                 let response = daemon.stacks().deploy_stack(self.request.clone()).await;
-                Ok(response.map_err(rejected)?.into_inner())
+                Ok(response?.into_inner())
             };
             match retry::when_overtaken(send).await {
                 Err(Error::Rejected(status))
                     if RejectionReason::of(&status) == Some(RejectionReason::StackDeploying) => {}
-                other => return other,
+                outcome => return outcome,
             }
             context.out.note(format_args!(
                 "waiting for another deployment of stack {stack}; `muster stack rollback {stack}` \
                  cancels that one, or `muster stack rm {stack}` if it is the first"
             ));
+            // Revision 0 stands for the latest one.
             watch(stack, 0, None, context, |_, _| false).await?;
         }
     }
 
+    /// Shows the steps of the revision until it has finished or, with `--detach`, until all steps have begun.
     async fn follow(
         &self,
         revision: u64,
@@ -164,29 +190,25 @@ impl Deployment {
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<v1::WatchStackResponse, Error> {
+        let shows_hook_output = !self.flags.quiet && !self.flags.detach;
+        let hook_output = shows_hook_output.then(|| HookOutput::new(daemon));
         watch(
             &self.request.stack,
             revision,
-            (!self.flags.quiet && !self.flags.detach).then(|| HookOutput::new(daemon)),
+            hook_output,
             context,
             |response, context| {
                 progress.show(response, context.out);
-                let is_accepted = |step: &v1::StackStep| {
-                    matches!(
-                        step.state(),
-                        stack_step::State::Running | stack_step::State::Done
-                    )
-                };
-                self.flags.detach
-                    && status(response) == Some(stack_revision::Status::Deploying)
-                    && response.steps.iter().all(is_accepted)
+                self.flags.detach && have_all_steps_begun(response)
             },
         )
         .await
     }
 
-    /// Reports closed ports and missing primaries of the changed services, and waits for unchanged ones
-    /// that are not ready.
+    /// Checks the services of the plan after the deployment.
+    ///
+    /// It fails if canaries have no verdict, waits for unchanged services that are not ready, and warns of closed
+    /// ports and missing primaries of the changed ones. At last, it confirms the routes of all of them.
     async fn check_services(
         &self,
         plan: &v1::StackPlan,
@@ -203,75 +225,92 @@ impl Deployment {
             return Ok(());
         }
         let services = objects::services(daemon).await?;
+        let mut planned_specs = Vec::new();
         for service in &services {
-            let operation = operations.get(service.spec.name.as_str());
-            if let Some(rollout) = operation.and(service.undecided_canaries()) {
+            let Some(operation) = operations.get(service.spec.name.as_str()) else {
+                continue;
+            };
+            planned_specs.push(&service.spec);
+            if let Some(rollout) = service.undecided_canaries() {
                 return Err(Error::Failed(format!(
                     "service {}: {}",
                     service.spec.name, rollout.message
                 )));
             }
-            match operation.filter(|operation| **operation != Operation::Keep) {
-                Some(Operation::KeepUnsettled)
-                    if owner(&service.spec.labels) == Some(&self.request.stack) =>
-                {
-                    let flags = WaitFlags {
-                        detach: false,
-                        quiet: self.flags.quiet,
-                    };
-                    let change = if self.is_rollback() {
-                        Change::Rollback
-                    } else {
-                        Change::Spec
-                    };
-                    flags
-                        .wait(
-                            AcceptedChange::of(service, change, service.version),
-                            context,
-                        )
-                        .await?;
-                }
-                Some(_) => {
-                    context
-                        .out
-                        .warn(&closed_ports::warnings(&service.closed_ports));
-                    if service.spec.task.container.checks.primary.is_some() {
-                        let request = v1::ListTasksRequest {
-                            service_id: service.id.clone(),
-                            node_id: String::new(),
-                        };
-                        context
-                            .out
-                            .warn(primary::warning(&daemon.tasks(request).await?).as_slice());
-                    }
-                }
-                None => {}
+            let belongs_to_stack = owner(&service.spec.labels) == Some(&self.request.stack);
+            if *operation == Operation::KeepUnsettled && belongs_to_stack {
+                self.wait_until_ready(service, context).await?;
+            } else if *operation != Operation::Keep {
+                warn_of_ports_and_primary(service, daemon, context).await?;
             }
         }
-        let specs = services
-            .iter()
-            .map(|service| &service.spec)
-            .filter(|spec| operations.contains_key(&*spec.name));
-        let specs: Vec<_> = specs.into_iter().collect();
         tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster route ls`".to_owned())),
-            confirmed = crate::wait::routes::confirm(&context.host, &specs) => confirmed,
+            confirmed = crate::wait::routes::confirm(&context.host, &planned_specs) => confirmed,
         }
     }
+
+    /// Waits for a service that the deployment has left unchanged, but whose tasks were not ready.
+    async fn wait_until_ready(
+        &self,
+        service: &Service,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let flags = WaitFlags {
+            detach: false,
+            quiet: self.flags.quiet,
+        };
+        let change = if self.is_rollback() {
+            Change::Rollback
+        } else {
+            Change::Spec
+        };
+        let accepted_change = AcceptedChange::of(service, change, service.version);
+        flags.wait(accepted_change, context).await?;
+        Ok(())
+    }
+}
+
+/// Warns if nodes could not open ports of the service, or if it should have a primary and has none.
+async fn warn_of_ports_and_primary(
+    service: &Service,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    context
+        .out
+        .warn(&closed_ports::warnings(&service.closed_ports));
+    if service.spec.task.container.checks.primary.is_some() {
+        let request = v1::ListTasksRequest {
+            service_id: service.id.clone(),
+            node_id: String::new(),
+        };
+        let tasks = daemon.tasks(request).await?;
+        context.out.warn(primary::warning(&tasks).as_slice());
+    }
+    Ok(())
+}
+
+/// Returns whether the deployment is in progress, and each of its steps is running or done.
+fn have_all_steps_begun(response: &v1::WatchStackResponse) -> bool {
+    let mut states = response.steps.iter().map(v1::StackStep::state);
+    status(response) == Some(stack_revision::Status::Deploying)
+        && states.all(|state| matches!(state, stack_step::State::Running | stack_step::State::Done))
 }
 
 fn status(response: &v1::WatchStackResponse) -> Option<stack_revision::Status> {
     response.revision.as_ref().map(v1::StackRevision::status)
 }
 
-/// Follows a revision until its deployment has finished, or until `is_enough`. Returns the last response.
+/// Follows a revision until its deployment has finished, or until `should_stop` returns `true`. That function is
+/// called for each response. Returns the last response, which is empty if the stack was removed.
 async fn watch(
     stack: &str,
     revision: u64,
-    mut hooks: Option<HookOutput<'_>>,
+    mut hook_output: Option<HookOutput<'_>>,
     context: &mut Context<'_>,
-    mut is_enough: impl FnMut(&v1::WatchStackResponse, &mut Context<'_>) -> bool,
+    mut should_stop: impl FnMut(&v1::WatchStackResponse, &mut Context<'_>) -> bool,
 ) -> Result<v1::WatchStackResponse, Error> {
     let host = context.host.clone();
     let mut responses = ResumingStream::new(async |_| {
@@ -284,47 +323,28 @@ async fn watch(
     });
     loop {
         let event = tokio::select! {
-            event = responses.next(context.out) => Ok(event?),
-            Some(line) = OptionFuture::from(hooks.as_mut().map(HookOutput::next)) => Err(line),
-        };
-        let response = match event {
-            Err(line) => {
+            event = responses.next(context.out) => event?,
+            Some(line) = OptionFuture::from(hook_output.as_mut().map(HookOutput::next)) => {
                 context.out.note(line);
                 continue;
             }
-            Ok(StreamEvent::Response(response)) => response,
-            Ok(StreamEvent::Gone) => return Ok(v1::WatchStackResponse::default()),
-            Ok(StreamEvent::Unsupported) => return Err(older_leader()),
+        };
+        let response = match event {
+            StreamEvent::Response(response) => response,
+            StreamEvent::Gone => return Ok(v1::WatchStackResponse::default()),
         };
         let is_active = matches!(
             status(&response),
             Some(stack_revision::Status::Deploying | stack_revision::Status::RollingBack)
         );
-        if is_enough(&response, context) || !is_active {
-            if let Some(hooks) = hooks {
-                hooks.finish(context.out).await;
+        if should_stop(&response, context) || !is_active {
+            if let Some(hook_output) = hook_output {
+                hook_output.finish(context.out).await;
             }
             return Ok(response);
         }
-        if let Some(hooks) = &mut hooks {
-            hooks.follow(&response.steps);
+        if let Some(hook_output) = &mut hook_output {
+            hook_output.follow(&response.steps);
         }
     }
-}
-
-fn rejected(status: Status) -> Error {
-    if super::is_unsupported(&status) {
-        older_leader()
-    } else {
-        status.into()
-    }
-}
-
-fn older_leader() -> Error {
-    Error::Failed(
-        "nothing was changed: the leader runs an older muster, which does not know the \
-         deployments of this version; upgrade all managers, or run the command on the leader's \
-         host"
-            .to_owned(),
-    )
 }

@@ -1,4 +1,5 @@
-//! `--compose-file` and the flags that go with it.
+//! The flags that name the Compose files of a `muster stack` command, and the reporting of what is wrong with those
+//! files. `muster up` and `muster down` have flags of their own, but report their findings through this module too.
 
 use std::{
     io,
@@ -30,16 +31,14 @@ pub struct FileFlags {
 }
 
 impl FileFlags {
-    /// Returns the directory of the first file.
+    /// Returns the directory of the first Compose file.
     pub fn dir(&self, environment: &dyn CommandEnvironment) -> PathBuf {
-        environment.dir().unwrap_or_default().join(
-            self.compose_file
-                .first()
-                .and_then(|file| file.parent())
-                .unwrap_or(Path::new("")),
-        )
+        let working_dir = environment.dir().unwrap_or_default();
+        let parent = self.compose_file.first().and_then(|file| file.parent());
+        working_dir.join(parent.unwrap_or(Path::new("")))
     }
 
+    /// Returns the builds of the stack's services, in the order in which they must run.
     pub fn builds(
         &self,
         stack: &Stack,
@@ -50,6 +49,8 @@ impl FileFlags {
         build::ordered(stack, &self.dir(environment), &inputs, findings)
     }
 
+    /// Loads the files with the meaning that `docker stack deploy` gives them. `name` is the name of the stack, if the
+    /// command has one.
     pub fn load(
         &self,
         name: Option<&str>,
@@ -67,7 +68,7 @@ impl FileFlags {
     }
 }
 
-/// The environment of the command, as far as Compose files can see them.
+/// Gives the Compose reader access to the files and the variables of the command's environment.
 #[derive(Debug)]
 pub struct ComposeEnvironment<'a>(pub &'a dyn CommandEnvironment);
 
@@ -89,21 +90,19 @@ impl ProjectInputs for ComposeEnvironment<'_> {
 /// Prints warnings and errors to stderr. Returns an error if the files cannot be used.
 pub fn usable(findings: &Findings, out: &mut Out) -> Result<(), Error> {
     let list = finding::summarized(findings.list());
-    list.iter().for_each(|finding| out.note(finding));
+    for finding in &list {
+        out.note(finding);
+    }
     if findings.has_errors() {
         return Err(failed(&list));
     }
     Ok(())
 }
 
-/// Returns the error of a command that found mistakes.
+/// Returns the error with which a command exits if the findings in `list` include errors.
 #[must_use]
 pub fn failed(list: &[Finding]) -> Error {
-    let errors = list
-        .iter()
-        .filter(|finding| finding.level == Severity::Error)
-        .count();
-    let what = if errors == 1 {
+    let what = if count(list, |level| level == Severity::Error) == 1 {
         "the error"
     } else {
         "the errors"
@@ -111,36 +110,33 @@ pub fn failed(list: &[Finding]) -> Error {
     Error::Failed(format!("{}; fix {what} and try again", summary(list)))
 }
 
-/// Counts the findings of each level.
+/// Counts the findings of each severity in words, such as "1 error and 2 warnings".
 #[must_use]
 pub fn summary(list: &[Finding]) -> String {
-    let count = |is_counted: fn(Severity) -> bool| {
-        list.iter()
-            .filter(|finding| is_counted(finding.level))
-            .count()
-    };
-    let noun = |count: usize, one: &str, many: &str| match count {
-        0 => None,
-        1 => Some(format!("1 {one}")),
-        _ => Some(format!("{count} {many}")),
-    };
-    let parts = [
-        noun(count(|level| level == Severity::Error), "error", "errors"),
-        noun(
-            count(|level| level == Severity::Warning),
-            "warning",
-            "warnings",
-        ),
-        noun(
-            count(|level| matches!(level, Severity::Advice(_))),
-            "piece of advice",
-            "pieces of advice",
-        ),
-    ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    let errors = count(list, |level| level == Severity::Error);
+    let warnings = count(list, |level| level == Severity::Warning);
+    let advice = count(list, |level| matches!(level, Severity::Advice(_)));
+    let mut parts = Vec::new();
+    for (number, singular, plural) in [
+        (errors, "error", "errors"),
+        (warnings, "warning", "warnings"),
+        (advice, "piece of advice", "pieces of advice"),
+    ] {
+        match number {
+            0 => {}
+            1 => parts.push(format!("1 {singular}")),
+            _ => parts.push(format!("{number} {plural}")),
+        }
+    }
     match parts.split_last() {
         None => "no findings".to_owned(),
         Some((last, [])) => last.clone(),
-        Some((last, others)) => format!("{} and {last}", others.join(", ")),
+        Some((last, leading)) => format!("{} and {last}", leading.join(", ")),
     }
+}
+
+fn count(list: &[Finding], is_counted: fn(Severity) -> bool) -> usize {
+    list.iter()
+        .filter(|finding| is_counted(finding.level))
+        .count()
 }

@@ -1,4 +1,6 @@
-//! `muster stack history`.
+//! `muster stack history` lists the revisions of a stack, oldest first.
+//!
+//! Only the default table shortens its cells. Every other format has the full values.
 
 use muster_proto::v1::{
     self,
@@ -46,26 +48,23 @@ const COLUMNS: &[Column] = &[
     Column::on_request("Images", "IMAGES"),
 ];
 
-/// Limits of a cell in the table for people.
+/// Maximum number of changed services in a cell of the default table.
 const CHANGED_MAX: usize = 4;
+/// Maximum number of digests in a cell of the default table.
 const DIGESTS_MAX: usize = 2;
+/// Maximum length of an error in the default table.
 const ERROR_CHARS_MAX: usize = 60;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     super::deploy::check_name(&args.stack)?;
     let name = &args.stack;
     let daemon = context.connect().await?;
-    let stack = objects::revisions(&daemon, name)
-        .await?
-        .pop()
-        .unwrap_or_default();
-    if stack.revisions.is_empty() {
-        if !objects::all(&daemon)
-            .await?
-            .iter()
-            .any(|object| object.stack == *name)
-        {
-            return Err(super::missing(name));
+    let history = objects::revisions(&daemon, name).await?.pop();
+    let revisions = history.unwrap_or_default().revisions;
+    if revisions.is_empty() {
+        let objects = objects::all(&daemon).await?;
+        if !objects.iter().any(|object| object.stack == *name) {
+            return Err(super::no_such_stack(name));
         }
         context.out.note(format_args!(
             "stack {name} has no revisions yet, because another client or an earlier version \
@@ -73,24 +72,28 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let services = objects::services(&daemon).await?;
-    let has_undecided = services.iter().any(|service| {
+    let has_undecided_canaries = services.iter().any(|service| {
         muster_types::stack::owner(&service.spec.labels) == Some(name)
             && service.undecided_canaries().is_some()
     });
-    let latest = stack
-        .revisions
-        .last()
-        .filter(|one| has_undecided && one.status() == Status::Deployed);
-    let undecided = latest.map(|one| one.number);
-    let now = context.environment.now();
-    let rows = |is_short| {
-        let earlier = std::iter::once(None).chain(stack.revisions.iter().map(Some));
-        let pairs = stack.revisions.iter().zip(earlier);
-        pairs.map(move |(one, earlier)| row(name, one, earlier, undecided, now, is_short))
+    let undecided_revision = match revisions.last() {
+        Some(latest) if has_undecided_canaries && latest.status() == Status::Deployed => {
+            Some(latest.number)
+        }
+        Some(_) | None => None,
     };
-    let table = rows(!args.no_trunc).map(|row| list::in_table(COLUMNS, row));
-    let table = std::iter::once(list::in_table(COLUMNS, list::titles(COLUMNS))).chain(table);
-    let list = List::new(COLUMNS, rows(false).collect()).with_table(table.collect());
+
+    let now = context.environment.now();
+    let mut full_rows = Vec::new();
+    let mut table = vec![list::in_table(COLUMNS, list::titles(COLUMNS))];
+    let mut previous = None;
+    for revision in &revisions {
+        let cells = |is_short| row(name, revision, previous, undecided_revision, now, is_short);
+        table.push(list::in_table(COLUMNS, cells(!args.no_trunc)));
+        full_rows.push(cells(false));
+        previous = Some(revision);
+    }
+    let list = List::new(COLUMNS, full_rows).with_table(table);
     args.shape.print(&list, context.out)
 }
 
@@ -108,56 +111,104 @@ pub fn status(revision: &v1::StackRevision) -> &'static str {
     }
 }
 
-/// The short form has only the digests that differ from the revision before.
+/// Returns the cells of a revision, in the order of [`COLUMNS`]. `undecided_revision` is the number of the revision
+/// whose canaries have no verdict yet, if there is one.
 fn row(
     stack: &str,
     revision: &v1::StackRevision,
-    earlier: Option<&v1::StackRevision>,
-    undecided: Option<u64>,
+    previous: Option<&v1::StackRevision>,
+    undecided_revision: Option<u64>,
     now: Timestamp,
     is_short: bool,
 ) -> Vec<String> {
-    let failure = revision.failure.as_ref();
-    let error = text::one_line(failure.map_or("", |failure| &failure.summary));
-    let digest = |name: &str, digest: &str, pushed_at: Option<u64>| {
-        let pushed = pushed_at.map(|time| ago(Timestamp::from_millis(time), now));
-        let pushed = pushed.map(|age| format!(" (pushed {age})"));
-        format!("{name}={digest}{}", pushed.unwrap_or_default())
-    };
-    let digests = revision.digests.iter();
-    let (changed, digests, error) = if is_short {
-        let prefix = format!("{stack}_");
-        let short = |name: &String| name.strip_prefix(&prefix).unwrap_or(name).to_owned();
-        let names: Vec<String> = revision.changed.iter().map(short).collect();
-        let new = digests
-            .filter(|(name, one)| earlier.is_none_or(|old| old.digests.get(*name) != Some(*one)))
-            .map(|(name, one)| digest(&short(name), short_digest(&one.digest), one.pushed_at));
-        (
-            listed(&names, CHANGED_MAX),
-            listed(&new.into_iter().collect::<Vec<_>>(), DIGESTS_MAX),
-            text::cut(&error, ERROR_CHARS_MAX),
-        )
+    let status = if undecided_revision == Some(revision.number) {
+        "no verdict"
     } else {
-        let all = digests.map(|(name, one)| digest(name, &one.digest, one.pushed_at));
-        let digests = all.into_iter().collect::<Vec<_>>().join(", ");
-        (revision.changed.join(", "), digests, error)
+        status(revision)
     };
+    let changed = if is_short {
+        short_changed_services(stack, revision)
+    } else {
+        revision.changed.join(", ")
+    };
+    let digests = if is_short {
+        short_digests(stack, revision, previous, now)
+    } else {
+        full_digests(revision, now)
+    };
+    let failure = revision.failure.as_ref();
+    let mut error = text::one_line(failure.map_or("", |failure| &failure.summary));
+    if is_short {
+        error = text::cut(&error, ERROR_CHARS_MAX);
+    }
     vec![
         revision.number.to_string(),
         ago(Timestamp::from_millis(revision.created_at), now),
         cause(revision),
-        if undecided == Some(revision.number) {
-            "no verdict"
-        } else {
-            status(revision)
-        }
-        .to_owned(),
+        status.to_owned(),
         changed,
         text::one_line(&revision.author),
         digests,
         error,
         text::labels(&revision.images),
     ]
+}
+
+fn short_changed_services(stack: &str, revision: &v1::StackRevision) -> String {
+    let names: Vec<String> = revision
+        .changed
+        .iter()
+        .map(|service| without_stack_prefix(stack, service).to_owned())
+        .collect();
+    listed(&names, CHANGED_MAX)
+}
+
+/// Lists only the digests that differ from those of the `previous` revision.
+fn short_digests(
+    stack: &str,
+    revision: &v1::StackRevision,
+    previous: Option<&v1::StackRevision>,
+    now: Timestamp,
+) -> String {
+    let mut entries = Vec::new();
+    for (service, image) in &revision.digests {
+        if previous.is_some_and(|previous| previous.digests.get(service) == Some(image)) {
+            continue;
+        }
+        let service = without_stack_prefix(stack, service);
+        entries.push(digest_entry(
+            service,
+            short_digest(&image.digest),
+            image.pushed_at,
+            now,
+        ));
+    }
+    listed(&entries, DIGESTS_MAX)
+}
+
+fn full_digests(revision: &v1::StackRevision, now: Timestamp) -> String {
+    let entries: Vec<String> = revision
+        .digests
+        .iter()
+        .map(|(service, image)| digest_entry(service, &image.digest, image.pushed_at, now))
+        .collect();
+    entries.join(", ")
+}
+
+/// Returns `SERVICE=DIGEST`, followed by the age of the image if it was pushed to the cluster.
+fn digest_entry(service: &str, digest: &str, pushed_at: Option<u64>, now: Timestamp) -> String {
+    match pushed_at {
+        Some(millis) => {
+            let age = ago(Timestamp::from_millis(millis), now);
+            format!("{service}={digest} (pushed {age})")
+        }
+        None => format!("{service}={digest}"),
+    }
+}
+
+fn without_stack_prefix<'a>(stack: &str, service: &'a str) -> &'a str {
+    let prefix = format!("{stack}_");
+    service.strip_prefix(&prefix).unwrap_or(service)
 }
 
 pub fn cause(revision: &v1::StackRevision) -> String {

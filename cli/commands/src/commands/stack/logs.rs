@@ -1,8 +1,8 @@
-//! `muster stack logs`.
+//! `muster stack logs` shows the merged logs of a stack's services. The leader merges them; this module only turns the
+//! names on the command line into the names of services.
 
 use muster_proto::v1;
 use muster_types::parse::QuotedInput;
-use tonic::Code;
 
 use crate::{
     commands::service::logs::{self, LogFlags},
@@ -35,56 +35,31 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.flags.check()?;
     let daemon = context.connect().await?;
     let services = super::services_of(&daemon, &args.stack).await?;
-    let named = args.services.iter();
-    let named = named.map(|name| full_name(&services, &args.stack, name));
+    let mut service_names = Vec::new();
+    for name in &args.services {
+        service_names.push(full_name(&services, &args.stack, name)?);
+    }
     let scope = v1::ServiceLogsRequest {
         stack: args.stack.clone(),
-        stack_services: named.collect::<Result<_, _>>()?,
+        stack_services: service_names,
         ..v1::ServiceLogsRequest::default()
     };
-    let outcome = logs::print(scope, &args.flags, &daemon, context).await;
-    outcome.map_err(explain_older_leader)
+    logs::print(scope, &args.flags, &daemon, context).await
 }
 
 /// Finds a service by its name in the Compose file, or else by its full name.
 fn full_name(services: &[Service], stack: &str, name: &str) -> Result<String, Error> {
-    [
-        muster_compose::stack::service_name(stack, name),
-        name.to_owned(),
-    ]
-    .into_iter()
-    .find(|name| services.iter().any(|service| service.spec.name == *name))
-    .ok_or_else(|| {
-        Error::Failed(format!(
-            "stack {stack} has no service {}; `muster stack services {stack}` lists them",
-            QuotedInput(name)
-        ))
-    })
-}
-
-/// An older leader ignores the stack in the request, and rejects it for naming no service.
-fn explain_older_leader(error: Error) -> Error {
-    if error.code() != Some(Code::InvalidArgument) {
-        return error;
+    let prefixed_name = muster_compose::stack::service_name(stack, name);
+    for candidate in [prefixed_name, name.to_owned()] {
+        if services
+            .iter()
+            .any(|service| service.spec.name == candidate)
+        {
+            return Ok(candidate);
+        }
     }
-    Error::Failed(
-        "the leader's version cannot merge the logs of a stack; upgrade the managers, or use \
-         `muster service logs`"
-            .to_owned(),
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use tonic::Status;
-
-    use super::*;
-
-    #[test]
-    fn the_rejection_of_an_older_leader_advises_an_upgrade() {
-        let shown = |status: Status| explain_older_leader(status.into()).to_string();
-        let older = shown(Status::invalid_argument("no service was named"));
-        assert!(older.contains("upgrade the managers"), "{older}");
-        assert_eq!(shown(Status::unavailable("no leader")), "no leader");
-    }
+    Err(Error::Failed(format!(
+        "stack {stack} has no service {}; `muster stack services {stack}` lists them",
+        QuotedInput(name)
+    )))
 }

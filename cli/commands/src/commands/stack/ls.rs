@@ -1,10 +1,15 @@
-//! `muster stack ls`.
+//! `muster stack ls` lists the stacks with their latest revision and their health.
+//!
+//! A stack is listed if it has a revision or any object. A secret with content from `muster secret update` does not
+//! count, because it outlives its stack.
 
 use std::collections::BTreeMap;
 
 use muster_proto::v1::{self, stack_revision::Status};
-use muster_types::{problem::ProblemCause, show::counted};
-use tonic::Code;
+use muster_types::{
+    problem::{Problem, ProblemCause},
+    show::counted,
+};
 
 use super::{
     history,
@@ -37,9 +42,10 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug, Default)]
 struct StackRow {
     services: usize,
+    /// A service of the stack waits for `muster import switch`.
     is_held: bool,
     problems: usize,
-    latest: Option<v1::StackRevision>,
+    latest_revision: Option<v1::StackRevision>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -57,64 +63,67 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     for mut stack in objects::revisions(&daemon, "").await? {
-        stacks.entry(stack.name).or_default().latest = stack.revisions.pop();
+        stacks.entry(stack.name).or_default().latest_revision = stack.revisions.pop();
     }
-    let problems = match status::problems(&daemon).await {
-        Err(error) if error.code() == Some(Code::Unimplemented) => None,
-        other => Some(other?),
-    };
-    // These two stand in for a list that could not be read.
-    let problems = problems.filter(|problems| {
-        !problems.iter().any(|problem| {
-            matches!(
-                problem.cause,
-                ProblemCause::NoLeader { .. } | ProblemCause::ManagerLocked
-            )
-        })
-    });
-    for stack in problems
-        .iter()
-        .flatten()
-        .filter_map(|problem| problem.stack.as_ref())
-    {
-        if let Some(row) = stacks.get_mut(stack) {
-            row.problems += 1;
+    let problems = status::problems(&daemon).await?;
+    let knows_problems = !problems.iter().any(hides_other_problems);
+    if knows_problems {
+        for problem in &problems {
+            if let Some(stack) = &problem.stack
+                && let Some(row) = stacks.get_mut(stack)
+            {
+                row.problems += 1;
+            }
         }
     }
     let has_problems = stacks.values().any(|stack| stack.problems > 0);
-    let rows = stacks.into_iter().map(|(name, stack)| {
-        let revision = stack
-            .latest
-            .as_ref()
-            .map(|latest| latest.number.to_string());
-        let health = stack.health(problems.is_some());
-        vec![
-            name,
-            stack.services.to_string(),
-            revision.unwrap_or_default(),
-            health,
-        ]
-    });
-    args.shape
-        .print(&List::new(COLUMNS, rows.collect()), context.out)?;
+    let rows = stacks
+        .into_iter()
+        .map(|(name, stack)| stack.cells(name, knows_problems))
+        .collect();
+    args.shape.print(&List::new(COLUMNS, rows), context.out)?;
     if has_problems && args.shape.is_default_table() {
         context.out.note("`muster status` explains the problems");
     }
     Ok(())
 }
 
+/// Returns whether the problem is reported in place of the cluster's list of problems, which could not be read.
+fn hides_other_problems(problem: &Problem) -> bool {
+    matches!(
+        problem.cause,
+        ProblemCause::NoLeader { .. } | ProblemCause::ManagerLocked
+    )
+}
+
 impl StackRow {
-    /// The problems are unknown without a leader, or under one of an earlier version.
+    /// Returns the cells of the row, in the order of [`COLUMNS`].
+    fn cells(&self, name: String, knows_problems: bool) -> Vec<String> {
+        let revision_number = match &self.latest_revision {
+            Some(revision) => revision.number.to_string(),
+            None => String::new(),
+        };
+        vec![
+            name,
+            self.services.to_string(),
+            revision_number,
+            self.health(knows_problems),
+        ]
+    }
+    /// Returns the cell of the column `HEALTH`. The problems are unknown without a leader, or on a locked manager.
     fn health(&self, knows_problems: bool) -> String {
-        let latest = self.latest.as_ref();
-        let active = latest
-            .filter(|latest| matches!(latest.status(), Status::Deploying | Status::RollingBack));
-        match (active, self.problems) {
-            (Some(active), _) => history::status(active).to_owned(),
-            (None, 0) if self.is_held => "waits for its switch".to_owned(),
-            (None, 0) if knows_problems => "healthy".to_owned(),
-            (None, 0) => "unknown".to_owned(),
-            (None, count) => counted(count, "problem"),
+        if let Some(revision) = &self.latest_revision
+            && matches!(revision.status(), Status::Deploying | Status::RollingBack)
+        {
+            history::status(revision).to_owned()
+        } else if self.problems > 0 {
+            counted(self.problems, "problem")
+        } else if self.is_held {
+            "waits for its switch".to_owned()
+        } else if knows_problems {
+            "healthy".to_owned()
+        } else {
+            "unknown".to_owned()
         }
     }
 }

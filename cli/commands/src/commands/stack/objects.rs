@@ -1,8 +1,12 @@
-//! The objects of stacks, found by their label. This includes stacks that other clients have deployed.
+//! Lists the services, secrets, configs, networks and revisions of stacks, for the commands that show or remove them.
+//!
+//! An object belongs to the stack that its namespace label names. So the lists include the stacks that other clients
+//! have deployed, although those have no revisions.
+
+use std::collections::BTreeMap;
 
 use muster_proto::v1;
 use muster_types::{file::FileKind, runs::ServiceRole, stack::owner};
-use tonic::Code;
 
 use crate::{
     connect::Daemon,
@@ -14,6 +18,7 @@ use crate::{
 pub(super) enum ObjectKind {
     Service {
         id: String,
+        /// The service was imported from Swarm, and does not run before `muster import switch`.
         is_held: bool,
     },
     File(FileKind),
@@ -29,68 +34,78 @@ pub(super) struct StackObject {
     pub(super) name: String,
 }
 
+impl StackObject {
+    /// Returns `None` if the labels name no stack.
+    fn from_labels(
+        labels: &BTreeMap<String, String>,
+        kind: ObjectKind,
+        name: &str,
+    ) -> Option<Self> {
+        Some(Self {
+            stack: owner(labels)?.to_owned(),
+            kind,
+            name: name.to_owned(),
+        })
+    }
+}
+
 /// Returns the objects of all stacks, in an order in which they can be removed.
 pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
     let mut objects = Vec::new();
-    let mut add = |labels, kind, name: &String| {
-        objects.extend(owner(&labels).map(|stack| StackObject {
-            stack: stack.to_owned(),
-            kind,
-            name: name.clone(),
-        }));
-    };
     for Service { id, spec, .. } in services(daemon).await? {
         let is_held = spec.role == ServiceRole::Held;
-        add(spec.labels, ObjectKind::Service { id, is_held }, &spec.name);
+        let kind = ObjectKind::Service { id, is_held };
+        objects.extend(StackObject::from_labels(&spec.labels, kind, &spec.name));
     }
-    for kind in [FileKind::Secret, FileKind::Config] {
-        let files = match daemon.files(kind).await {
-            // Managers of the first release have none.
-            Err(error) if error.code() == Some(Code::Unimplemented) => Vec::new(),
-            other => other?,
-        };
-        for file in files {
+    for file_kind in [FileKind::Secret, FileKind::Config] {
+        for file in daemon.files(file_kind).await? {
             let kind = if file.is_rotated {
                 ObjectKind::RotatedSecret
             } else {
-                ObjectKind::File(kind)
+                ObjectKind::File(file_kind)
             };
-            add(file.spec.labels, kind, &file.spec.name);
+            objects.extend(StackObject::from_labels(
+                &file.spec.labels,
+                kind,
+                &file.spec.name,
+            ));
         }
     }
     for network in daemon.networks().await? {
-        add(network.spec.labels, ObjectKind::Network, &network.spec.name);
+        let spec = &network.spec;
+        objects.extend(StackObject::from_labels(
+            &spec.labels,
+            ObjectKind::Network,
+            &spec.name,
+        ));
     }
     Ok(objects)
 }
 
 /// Returns all services of the cluster, with the ports that nodes could not open.
 pub(in crate::commands) async fn services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
-    let listed = daemon
+    let response = daemon
         .control()
         .list_services(v1::ListServicesRequest {})
         .await?;
-    let services = listed.into_inner().services.into_iter().map(|summary| {
+    let mut services = Vec::new();
+    for summary in response.into_inner().services {
         let service = summary
             .service
             .ok_or_else(|| object::missing("the service of a summary"))?;
-        Ok(Service {
+        services.push(Service {
             closed_ports: object::all(summary.closed_ports)?,
             ..Service::try_from(service)?
-        })
-    });
-    services.collect()
+        });
+    }
+    Ok(services)
 }
 
-/// Returns the revisions of one stack, or the latest revision of each stack for an empty name. A leader of an
-/// older version has none.
+/// Returns the revisions of one stack, or the latest revision of each stack if `stack` is empty.
 pub(super) async fn revisions(daemon: &Daemon, stack: &str) -> Result<Vec<v1::Stack>, Error> {
     let request = v1::ListStacksRequest {
         stack: stack.to_owned(),
     };
-    match daemon.stacks().list_stacks(request).await {
-        Ok(response) => Ok(response.into_inner().stacks),
-        Err(status) if super::is_unsupported(&status) => Ok(Vec::new()),
-        Err(status) => Err(status.into()),
-    }
+    let response = daemon.stacks().list_stacks(request).await?;
+    Ok(response.into_inner().stacks)
 }

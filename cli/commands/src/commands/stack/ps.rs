@@ -1,4 +1,4 @@
-//! `muster stack ps`.
+//! `muster stack ps` lists the tasks of one stack. It runs `muster service ps` for all services of the stack.
 
 use clap::builder::ArgPredicate;
 

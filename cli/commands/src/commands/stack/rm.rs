@@ -1,8 +1,11 @@
-//! `muster stack rm`.
+//! `muster stack rm` removes the objects of stacks. `muster down` uses it too.
+//!
+//! The revisions are deleted first, and the services go before the secrets, configs and networks that they use. If one
+//! object cannot be removed, the command continues with the others and fails at the end. It removes no volume.
 
 use muster_proto::v1;
 
-use super::objects::{self, ObjectKind};
+use super::objects::{self, ObjectKind, StackObject};
 use crate::{
     commands::{file, network},
     connect::Daemon,
@@ -28,92 +31,101 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut known = Vec::new();
-    // This stops deployments in progress, which could create further objects.
+    // Deleting the revisions also stops a deployment in progress, which could create further objects.
+    let mut stacks = Vec::new();
     for stack in &args.stacks {
         let request = v1::ForgetStackRequest {
             stack: stack.clone(),
         };
-        known.push(match daemon.stacks().forget_stack(request).await {
-            Ok(response) => response.into_inner().existed,
-            Err(status) if super::is_unsupported(&status) => false,
-            Err(status) => return Err(status.into()),
-        });
+        let response = daemon.stacks().forget_stack(request).await?;
+        let had_revisions = response.into_inner().existed;
+        stacks.push((stack, had_revisions));
     }
     let objects = objects::all(&daemon).await?;
-    let closed = ClosedRoutes::read(&daemon).await;
-    let mut each = BatchOutcome::default();
-    for (stack, had_revisions) in args.stacks.iter().zip(known) {
-        let own: Vec<_> = objects
+    let closed_routes = ClosedRoutes::read(&daemon).await;
+    let mut batch = BatchOutcome::default();
+    for (stack, had_revisions) in stacks {
+        let stack_objects: Vec<_> = objects
             .iter()
             .filter(|object| object.stack == *stack)
             .collect();
-        if own.is_empty() && !had_revisions {
-            each.note(Err(super::missing(stack)), context.out)?;
+        if stack_objects.is_empty() && !had_revisions {
+            batch.note(Err(super::no_such_stack(stack)), context.out)?;
         }
-        for object in own {
-            let name = &object.name;
-            let removed = match &object.kind {
-                ObjectKind::Service { id, .. } => remove_service(id, &daemon).await,
-                ObjectKind::Network => network::rm::remove(&daemon, name, context.out).await,
-                ObjectKind::File(kind) => file::rm::remove(&daemon, *kind, name, context.out).await,
-                ObjectKind::RotatedSecret => {
-                    context.out.note(format_args!(
-                        "secret {name} stays, because no file may have its content from `muster secret update`; \
-                         `muster secret rm {name}` removes it"
-                    ));
-                    continue;
-                }
-            };
-            let outcome = removed.and_then(|()| context.out.line(name));
-            each.note(outcome, context.out)?;
+        for object in stack_objects {
+            remove_object(object, &daemon, &mut batch, context).await?;
         }
-        let grants = daemon
-            .access()
-            .list_grants(v1::AccessObjectName {
-                name: stack.clone(),
-            })
-            .await;
-        if grants.is_ok_and(|listed| {
-            listed
-                .get_ref()
-                .grants
-                .iter()
-                .any(|grant| grant.stack == *stack)
-        }) {
+        if has_grants(stack, &daemon).await {
             context.out.note(format_args!(
                 "the grants of {stack} stay; `muster stack allow {stack}` lists them"
             ));
         }
     }
-    closed.warn_of_new(&daemon, context.out).await;
-    each.outcome()
+    closed_routes.warn_of_new(&daemon, context.out).await;
+    batch.outcome()
 }
 
-/// Returns what a removal of the stack would remove.
+/// Removes one object and prints its name, or records in `batch` why it stays.
+async fn remove_object(
+    object: &StackObject,
+    daemon: &Daemon,
+    batch: &mut BatchOutcome,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let name = &object.name;
+    let removal = match &object.kind {
+        ObjectKind::Service { id, .. } => remove_service(id, daemon).await,
+        ObjectKind::Network => network::rm::remove(daemon, name, context.out).await,
+        ObjectKind::File(kind) => file::rm::remove(daemon, *kind, name, context.out).await,
+        ObjectKind::RotatedSecret => {
+            context.out.note(format_args!(
+                "secret {name} stays, because no file may have its content from `muster secret update`; \
+                 `muster secret rm {name}` removes it"
+            ));
+            return Ok(());
+        }
+    };
+    let outcome = removal.and_then(|()| context.out.line(name));
+    batch.note(outcome, context.out)?;
+    Ok(())
+}
+
+/// Returns whether the stack has grants. Returns `false` if the grants cannot be listed.
+async fn has_grants(stack: &str, daemon: &Daemon) -> bool {
+    let request = v1::AccessObjectName {
+        name: stack.to_owned(),
+    };
+    let Ok(response) = daemon.access().list_grants(request).await else {
+        return false;
+    };
+    response
+        .get_ref()
+        .grants
+        .iter()
+        .any(|grant| grant.stack == stack)
+}
+
+/// Returns a line for each object that a removal of the stack would remove.
 pub(in crate::commands) async fn describe(
     stack: &str,
     daemon: &Daemon,
 ) -> Result<Vec<String>, Error> {
-    let own = objects::all(daemon)
-        .await?
-        .into_iter()
-        .filter(|object| object.stack == stack);
-    let mut lines: Vec<_> = own
-        .filter_map(|object| match object.kind {
-            ObjectKind::Service { .. } => Some(format!("service {}", object.name)),
-            ObjectKind::Network => Some(format!("network {}", object.name)),
-            ObjectKind::File(kind) => Some(format!("{kind} {}", object.name)),
-            ObjectKind::RotatedSecret => None,
-        })
-        .collect();
-    let revisions = objects::revisions(daemon, "").await?;
-    lines.extend(
-        revisions
-            .iter()
-            .find(|one| one.name == stack)
-            .map(|_| format!("the revisions of stack {stack}")),
-    );
+    let mut lines = Vec::new();
+    for object in objects::all(daemon).await? {
+        if object.stack != stack {
+            continue;
+        }
+        match object.kind {
+            ObjectKind::Service { .. } => lines.push(format!("service {}", object.name)),
+            ObjectKind::Network => lines.push(format!("network {}", object.name)),
+            ObjectKind::File(kind) => lines.push(format!("{kind} {}", object.name)),
+            ObjectKind::RotatedSecret => {}
+        }
+    }
+    let histories = objects::revisions(daemon, "").await?;
+    if histories.iter().any(|history| history.name == stack) {
+        lines.push(format!("the revisions of stack {stack}"));
+    }
     Ok(lines)
 }
 

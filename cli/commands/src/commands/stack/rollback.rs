@@ -1,4 +1,5 @@
-//! `muster stack rollback`.
+//! `muster stack rollback` returns a stack to an earlier revision. The managers store the revisions, so the command
+//! reads no Compose file. The rollback is sent and followed like any other [`Deployment`].
 
 use muster_proto::v1::{self, deploy_stack_request::Target};
 
@@ -24,7 +25,7 @@ pub struct Args {
     #[arg(value_name = "STACK")]
     pub stack: String,
     /// Number from `muster stack history` (default the one before the last change)
-    #[arg(value_name = "REVISION", value_parser = revision)]
+    #[arg(value_name = "REVISION", value_parser = parse_revision)]
     pub revision: Option<u64>,
 }
 
@@ -42,7 +43,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     deployment.run(&context.connect().await?, context).await
 }
 
-fn revision(text: &str) -> Result<u64, &'static str> {
-    let number = text.parse().ok().filter(|number| *number > 0);
-    number.ok_or("it is no revision; choose a number from `muster stack history STACK`")
+/// Parses the number of a revision. Zero is rejected, because a request uses it for the default revision.
+fn parse_revision(text: &str) -> Result<u64, &'static str> {
+    match text.parse::<u64>() {
+        Ok(number) if number > 0 => Ok(number),
+        Ok(_) | Err(_) => {
+            Err("it is no revision; choose a number from `muster stack history STACK`")
+        }
+    }
 }

@@ -1,4 +1,5 @@
-//! `muster stack services`.
+//! `muster stack services` lists the services of one stack. It is `muster service ls` with a filter for the stack's
+//! label, except that it fails if the stack has no services.
 
 use muster_compose::stack::NAMESPACE_LABEL;
 
@@ -30,9 +31,9 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     super::services_of(&daemon, &args.stack).await?;
-    let of_stack = format!("label={NAMESPACE_LABEL}={}", args.stack);
+    let stack_filter = format!("label={NAMESPACE_LABEL}={}", args.stack);
     let mut filter = args.filter;
-    filter.push(of_stack.parse().map_err(Error::Usage)?);
+    filter.push(stack_filter.parse().map_err(Error::Usage)?);
     let args = service::ls::Args {
         filter,
         shape: args.shape,

@@ -1,11 +1,11 @@
-//! Reports which volumes of a stack are pinned, and where they are.
+//! Writes the notes about volumes that follow the plan of a deployment. They say which volumes of the stack are pinned,
+//! and to which nodes. If the managers report a problem with a volume, that problem takes the place of its note.
 
 use std::collections::BTreeSet;
 
 use muster_compose::{stack::Stack, volumes};
-use muster_proto::v1::volume::State;
+use muster_proto::v1::{self, volume::State};
 use muster_types::mount::Mount;
-use tonic::Code;
 
 use crate::{connect::Daemon, error::Error};
 
@@ -15,93 +15,98 @@ pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>,
     if pinned.is_empty() && on_hosts.is_empty() {
         return Ok(Vec::new());
     }
-    let known = match daemon
-        .list_volumes(
-            pinned
-                .keys()
-                .map(ToString::to_string)
-                .chain(on_hosts.clone())
-                .collect(),
-            false,
-        )
-        .await
-    {
-        Ok(known) => known,
-        Err(error)
-            if matches!(
-                error.code(),
-                Some(Code::Unimplemented | Code::FailedPrecondition)
-            ) =>
-        {
-            return Ok(vec![
-                "volumes are not pinned until all managers are upgraded".to_owned(),
-            ]);
+    let mut names: Vec<String> = pinned.keys().map(ToString::to_string).collect();
+    names.extend(on_hosts.iter().cloned());
+    let cluster_volumes = daemon.list_volumes(names, false).await?;
+    let find_volume = |name: &str| cluster_volumes.iter().find(|volume| volume.name == name);
+
+    // `muster up` has its own notes about the volumes for the project's paths, so only their problems are added here.
+    let project_volumes = project_volumes(stack);
+    let mut notes = Vec::new();
+    for (name, is_pinned) in pinned {
+        let volume = find_volume(name);
+        let has_problem = volume.is_some_and(|volume| !volume.problem.is_empty());
+        if has_problem || !project_volumes.contains(name) {
+            notes.push(named_volume_note(name, is_pinned, volume));
         }
-        Err(error) => return Err(error),
-    };
-    let note = |(name, is_pinned): (&str, bool)| {
-        let Some(volume) = known.iter().find(|volume| volume.name == name) else {
-            return without_data(name, is_pinned);
-        };
-        let nodes: Vec<&str> = volume
-            .copies
-            .iter()
-            .map(|copy| copy.node_name.as_str())
-            .collect();
-        match (volume.node_name.as_str(), nodes.as_slice()) {
-            _ if !volume.problem.is_empty() => volume.problem.clone(),
-            ("", [only]) if is_pinned && volume.id.is_empty() => {
-                format!("volume {name} exists on node {only}, and will be pinned there")
-            }
-            ("", [_, _, ..]) if is_pinned && volume.id.is_empty() => format!(
-                "volume {name} exists on several nodes ({}); choose one with `muster volume adopt {name} --node NODE`",
-                nodes.join(", ")
-            ),
-            ("", []) => without_data(name, is_pinned),
-            ("", _) => volumes::describe(name, is_pinned),
-            (node, _) if volume.state() == State::New => {
-                format!("volume {name} starts empty, and is pinned to node {node}")
-            }
-            (node, _) => format!("volume {name} is pinned to node {node}"),
-        }
-    };
-    let on_host = |name: &String| {
-        // Another stack may have other data at this path.
-        let is_own =
-            |service: &String| stack.services.values().any(|own| own.spec.name == *service);
-        let volume = known.iter().find(|volume| volume.name == *name);
-        match volume
-            .filter(|volume| volume.services.is_empty() || volume.services.iter().any(is_own))
-        {
-            Some(volume) if !volume.problem.is_empty() => volume.problem.clone(),
-            Some(volume) if !volume.node_name.is_empty() => {
-                format!("volume {name} is pinned to node {}", volume.node_name)
-            }
-            _ => volumes::describe_on_host(name),
-        }
-    };
-    // `muster up` describes the volumes of the project's paths itself.
-    let mounts = stack
-        .services
-        .values()
-        .flat_map(|service| &service.spec.task.container.mounts);
-    let of_project = mounts.filter(|mount| mount.project_source().is_some());
-    let of_project: BTreeSet<&str> = of_project.filter_map(Mount::data_source).collect();
-    let has_problem = |name: &str| {
-        known
-            .iter()
-            .any(|volume| volume.name == name && !volume.problem.is_empty())
-    };
-    Ok(pinned
-        .into_iter()
-        .filter(|(name, _)| !of_project.contains(name) || has_problem(name))
-        .map(note)
-        .chain(on_hosts.iter().map(on_host))
-        .collect())
+    }
+    for name in &on_hosts {
+        notes.push(host_path_note(name, find_volume(name), stack));
+    }
+    Ok(notes)
 }
 
-fn without_data(name: &str, is_pinned: bool) -> String {
-    // Each slot has a name of its own.
+/// Returns the names of the volumes that `muster up` has put in place of the project's own paths.
+fn project_volumes(stack: &Stack) -> BTreeSet<&str> {
+    stack
+        .services
+        .values()
+        .flat_map(|service| &service.spec.task.container.mounts)
+        .filter(|mount| mount.project_source().is_some())
+        .filter_map(Mount::data_source)
+        .collect()
+}
+
+/// Describes a plain named volume. `is_pinned` says whether the stack pins it, and `volume` is what the cluster has
+/// under that name.
+fn named_volume_note(name: &str, is_pinned: bool, volume: Option<&v1::Volume>) -> String {
+    let Some(volume) = volume else {
+        return new_volume_note(name, is_pinned);
+    };
+    if !volume.problem.is_empty() {
+        return volume.problem.clone();
+    }
+    let node = &volume.node_name;
+    if !node.is_empty() {
+        return if volume.state() == State::New {
+            format!("volume {name} starts empty, and is pinned to node {node}")
+        } else {
+            format!("volume {name} is pinned to node {node}")
+        };
+    }
+    // A volume has no id before it is pinned.
+    let will_be_pinned = is_pinned && volume.id.is_empty();
+    let nodes_with_copy: Vec<&str> = volume
+        .copies
+        .iter()
+        .map(|copy| copy.node_name.as_str())
+        .collect();
+    match nodes_with_copy.as_slice() {
+        [] => new_volume_note(name, is_pinned),
+        _ if !will_be_pinned => volumes::describe(name, is_pinned),
+        [node] => format!("volume {name} exists on node {node}, and will be pinned there"),
+        _ => format!(
+            "volume {name} exists on several nodes ({}); choose one with `muster volume adopt {name} --node NODE`",
+            nodes_with_copy.join(", ")
+        ),
+    }
+}
+
+/// Describes data on a path or a device of a host. `volume` is what the cluster has under that name.
+fn host_path_note(name: &str, volume: Option<&v1::Volume>, stack: &Stack) -> String {
+    // Another stack may have other data at the same path.
+    if let Some(volume) = volume
+        && is_unused_or_used_by(volume, stack)
+    {
+        if !volume.problem.is_empty() {
+            return volume.problem.clone();
+        }
+        if !volume.node_name.is_empty() {
+            return format!("volume {name} is pinned to node {}", volume.node_name);
+        }
+    }
+    volumes::describe_on_host(name)
+}
+
+fn is_unused_or_used_by(volume: &v1::Volume, stack: &Stack) -> bool {
+    let mut services = stack.services.values();
+    volume.services.is_empty()
+        || services.any(|service| volume.services.contains(&service.spec.name))
+}
+
+/// Describes a volume that no node has yet.
+fn new_volume_note(name: &str, is_pinned: bool) -> String {
+    // A name with a template stands for one volume for each slot, and some of those may exist.
     if is_pinned && !name.contains("{{") {
         format!("volume {name} starts empty, and is pinned to the node of its first task")
     } else {

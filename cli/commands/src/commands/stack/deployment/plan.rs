@@ -1,4 +1,7 @@
-//! The plan of a deployment as lines: one for each object, followed by its changed fields and tasks.
+//! Turns the plan of a deployment into lines of text.
+//!
+//! Each object has a headline, followed by indented lines about its changed fields and its tasks. Notes come last. The
+//! managers have made all decisions, and this module only words them.
 
 use std::collections::BTreeMap;
 
@@ -19,113 +22,148 @@ const INDENT: &str = "         ";
 /// Maximum number of tasks that a line names.
 const TASKS_MAX: usize = 10;
 
+/// Returns the lines of the plan. `client_notes` follow the notes of the managers.
 pub fn lines(
     request: &v1::DeployStackRequest,
     plan: &v1::StackPlan,
-    notes: &[String],
+    client_notes: &[String],
 ) -> Result<Vec<String>, Error> {
     let stack = &request.stack;
-    let archives = archives(request);
+    let archive_sources = archive_sources(request);
+    let archive_prefix = format!("{stack}_files.");
     let preview = plan.tasks.clone().unwrap_or_default();
-    let mut tasks: BTreeMap<&str, Vec<&v1::TaskChange>> = BTreeMap::new();
+    let mut tasks_by_service: BTreeMap<&str, Vec<&v1::TaskChange>> = BTreeMap::new();
     for task in &preview.tasks {
-        tasks.entry(&task.service).or_default().push(task);
+        tasks_by_service
+            .entry(&task.service)
+            .or_default()
+            .push(task);
     }
-    let mut lines: Vec<_> = plan
-        .returns_to
-        .map(|number| format!("return stack {stack} to revision {number}"))
-        .collect();
+
+    let mut lines = Vec::new();
+    if let Some(number) = plan.returns_to {
+        lines.push(format!("return stack {stack} to revision {number}"));
+    }
     for change in &plan.changes {
-        // A rollback, or a machine without the source, has only the name of the archive.
-        let is_archive = change.name.starts_with(&format!("{stack}_files."));
-        if is_archive && change.kind() == Kind::Secret && change.operation() == Operation::Keep {
-            continue;
+        // `muster up` sends the files of a project as archives in secrets. Those are not shown as secrets.
+        if change.kind() == Kind::Secret {
+            // The request of a rollback, or of a machine without the files, has no source. So the name decides here.
+            if change.name.starts_with(&archive_prefix) && change.operation() == Operation::Keep {
+                continue;
+            }
+            if let Some(source) = archive_sources.get(change.name.as_str()) {
+                let is_sent = matches!(
+                    change.operation(),
+                    Operation::Create | Operation::NewContent
+                );
+                let line = format!("send   the files of {}", one_line(source));
+                // A large archive has several secrets, but gets one line.
+                if is_sent && !lines.contains(&line) {
+                    lines.push(line);
+                }
+                continue;
+            }
         }
-        if let Some(source) = archives
-            .get(change.name.as_str())
-            .filter(|_| change.kind() == Kind::Secret)
-        {
-            let line = format!("send   the files of {}", one_line(source));
-            let is_sent = matches!(
-                change.operation(),
-                Operation::Create | Operation::NewContent
-            );
-            lines.extend((is_sent && !lines.contains(&line)).then_some(line));
-            continue;
-        }
-        let of_service =
-            (change.kind() == Kind::Service).then(|| tasks.remove(change.name.as_str()));
-        let of_service = of_service.flatten().unwrap_or_default();
-        let before = spec(change.before.as_ref())?;
-        let after = spec(change.after.as_ref())?;
-        lines.push(headline(
-            change,
-            after.as_ref(),
-            &of_service,
-            // The simulation ends at a `before_update` that cannot start.
-            preview.is_partial || preview.before_update.contains(&change.name),
-        ));
-        let fields = after.map(|after| match before {
-            Some(before) => difference::services(&before, &after),
-            None => kept_volumes(&after),
-        });
-        let pushed = change.image_pushed_at.map(Timestamp::from_millis);
-        let has_hook =
-            change.kind() == Kind::Service && preview.before_update.contains(&change.name);
-        let details = fields
-            .unwrap_or_default()
-            .into_iter()
-            .chain(pushed.map(|time| format!("the image was pushed at {time}")))
-            .chain(has_hook.then(|| "run before_update".to_owned()))
-            .chain(effects(&of_service));
-        lines.extend(details.map(|detail| format!("{INDENT}{}", one_line(&detail))));
+        let tasks = if change.kind() == Kind::Service {
+            tasks_by_service
+                .remove(change.name.as_str())
+                .unwrap_or_default()
+        } else {
+            Vec::new()
+        };
+        let runs_hook = preview.before_update.contains(&change.name);
+        lines.extend(change_lines(change, &tasks, runs_hook, preview.is_partial)?);
     }
-    for (service, tasks) in tasks {
+    // The remaining tasks belong to services that the plan itself does not list.
+    for (service, tasks) in tasks_by_service {
         lines.push(format!("affect service {service}"));
-        lines.extend(
-            effects(&tasks)
-                .iter()
-                .map(|effect| format!("{INDENT}{effect}")),
+        for effect in effects(&tasks) {
+            lines.push(format!("{INDENT}{effect}"));
+        }
+    }
+
+    let mut notes = Vec::new();
+    notes.extend(skipped_jobs(&plan.skipped_jobs));
+    if preview.is_partial {
+        notes.push(
+            "the stack is too large to simulate completely, so more tasks may change".to_owned(),
         );
     }
-    let partial = preview.is_partial.then(|| {
-        "the stack is too large to simulate completely, so more tasks may change".to_owned()
-    });
-    let notes = skipped_jobs(&plan.skipped_jobs)
-        .into_iter()
-        .chain(partial)
-        .chain(plan.notes.iter().chain(notes).cloned());
-    lines.extend(notes.map(|note| format!("note: {note}")));
+    for note in notes.iter().chain(&plan.notes).chain(client_notes) {
+        lines.push(format!("note: {note}"));
+    }
     Ok(lines)
 }
 
-/// Returns the sources of the secrets that have files of the project, by their names.
-fn archives(request: &v1::DeployStackRequest) -> BTreeMap<&str, &str> {
+/// Returns the headline and the indented details of one object.
+///
+/// `runs_hook` says that a service of this name runs its `before_update` job. `is_preview_partial` says that the
+/// managers' simulation has stopped early, so `tasks` may be incomplete.
+fn change_lines(
+    change: &v1::StackChange,
+    tasks: &[&v1::TaskChange],
+    runs_hook: bool,
+    is_preview_partial: bool,
+) -> Result<Vec<String>, Error> {
+    let before = decode_spec(change.before.as_ref())?;
+    let after = decode_spec(change.after.as_ref())?;
+    // The simulation also stops at a `before_update` that cannot start.
+    let may_change_more_tasks = is_preview_partial || runs_hook;
+    let mut lines = vec![headline(
+        change,
+        after.as_ref(),
+        tasks,
+        may_change_more_tasks,
+    )];
+
+    let mut details = match (&before, &after) {
+        (Some(before), Some(after)) => difference::services(before, after),
+        (None, Some(after)) => kept_volumes(after),
+        (_, None) => Vec::new(),
+    };
+    if let Some(millis) = change.image_pushed_at {
+        let time = Timestamp::from_millis(millis);
+        details.push(format!("the image was pushed at {time}"));
+    }
+    if runs_hook && change.kind() == Kind::Service {
+        details.push("run before_update".to_owned());
+    }
+    details.extend(effects(tasks));
+    for detail in details {
+        lines.push(format!("{INDENT}{}", one_line(&detail)));
+    }
+    Ok(lines)
+}
+
+/// Maps the name of each secret that holds files of the project to their source, such as `./config`.
+fn archive_sources(request: &v1::DeployStackRequest) -> BTreeMap<&str, &str> {
     let Some(v1::deploy_stack_request::Target::Spec(spec)) = &request.target else {
         return BTreeMap::new();
     };
-    let files = spec.files.iter().filter_map(|file| file.spec.as_ref());
-    files
-        .filter_map(|file| Some((&*file.name, &**file.labels.get(SOURCE_LABEL)?)))
-        .collect()
+    let mut sources = BTreeMap::new();
+    for file in spec.files.iter().filter_map(|file| file.spec.as_ref()) {
+        if let Some(source) = file.labels.get(SOURCE_LABEL) {
+            sources.insert(file.name.as_str(), source.as_str());
+        }
+    }
+    sources
 }
 
+/// Returns a line for each unnamed volume of a new service whose data is kept from one task to the next.
 fn kept_volumes(spec: &ServiceSpec) -> Vec<String> {
-    let kept = spec
-        .task
-        .container
-        .mounts
-        .iter()
-        .filter(|mount| spec.keeps(mount));
-    kept.map(|mount| {
-        format!(
-            "keep {} in a volume, which pins each task to its node",
-            mount.target
-        )
-    })
-    .collect()
+    let mut lines = Vec::new();
+    for mount in &spec.task.container.mounts {
+        if spec.keeps(mount) {
+            let target = &mount.target;
+            lines.push(format!(
+                "keep {target} in a volume, which pins each task to its node"
+            ));
+        }
+    }
+    lines
 }
 
+/// Returns the note about completed jobs that do not run again, or `None` if there are none.
 pub(super) fn skipped_jobs(jobs: &[String]) -> Option<String> {
     match jobs {
         [] => None,
@@ -149,23 +187,21 @@ pub(super) fn noun(kind: Kind) -> &'static str {
     }
 }
 
-fn spec(wire: Option<&v1::ServiceSpec>) -> Result<Option<ServiceSpec>, Error> {
+fn decode_spec(wire: Option<&v1::ServiceSpec>) -> Result<Option<ServiceSpec>, Error> {
     let spec = wire.cloned().map(ServiceSpec::try_from).transpose();
-    spec.map_err(|why| unreadable("the spec of a service", why))
+    spec.map_err(|error| unreadable("the spec of a service", error))
 }
 
+/// Returns the first line about an object. `after` is the new spec if the object is a service. If
+/// `may_change_more_tasks` is set, the line does not promise that the tasks stay.
 fn headline(
     change: &v1::StackChange,
     after: Option<&ServiceSpec>,
     tasks: &[&v1::TaskChange],
-    is_partial: bool,
+    may_change_more_tasks: bool,
 ) -> String {
     let object = format!("{} {}", noun(change.kind()), change.name);
-    let replaces = |task: &&v1::TaskChange| match task.effect() {
-        TaskEffect::Replace | TaskEffect::Move => true,
-        TaskEffect::Wait => task.from.is_some(),
-        TaskEffect::Start | TaskEffect::Stop | TaskEffect::Unspecified => false,
-    };
+    let replaces_tasks = tasks.iter().any(|task| replaces_existing_task(task));
     match (change.operation(), after) {
         (Operation::Create, Some(spec)) => {
             format!("create {object} ({})", spec.task.container.image)
@@ -174,20 +210,20 @@ fn headline(
         (Operation::Update, Some(spec)) if spec.mode.is_job() && !tasks.is_empty() => {
             format!("change {object} and run it")
         }
-        (Operation::Update, Some(_)) if tasks.iter().any(replaces) => {
+        (Operation::Update, Some(_)) if replaces_tasks => {
             format!("change {object} and replace its tasks")
         }
         (Operation::Update, Some(spec)) if runs_again(spec, tasks) => {
             format!("change {object} and run it")
         }
-        (Operation::Update, Some(_)) if !is_partial => {
+        (Operation::Update, Some(_)) if !may_change_more_tasks => {
             format!("change {object} without replacing its tasks")
         }
         (Operation::Update | Operation::Unspecified, _) => format!("change {object}"),
         (Operation::NewContent, _) => format!("change {object}, whose content differs"),
         (Operation::Restart, _) => format!("retry  {object}, which has failed"),
         (Operation::Restore, _) => format!("change {object} without running it"),
-        (Operation::Keep | Operation::KeepUnsettled, _) if tasks.iter().any(replaces) => {
+        (Operation::Keep | Operation::KeepUnsettled, _) if replaces_tasks => {
             format!("affect {object}, which is unchanged but gets new tasks")
         }
         (Operation::Keep | Operation::KeepUnsettled, _) => {
@@ -200,7 +236,15 @@ fn headline(
     }
 }
 
-/// Returns whether all tasks of a project's service start anew, as after a run that has exited.
+fn replaces_existing_task(task: &v1::TaskChange) -> bool {
+    match task.effect() {
+        TaskEffect::Replace | TaskEffect::Move => true,
+        TaskEffect::Wait => task.from.is_some(),
+        TaskEffect::Start | TaskEffect::Stop | TaskEffect::Unspecified => false,
+    }
+}
+
+/// Returns whether a service of `muster up` starts all of its tasks anew, which happens if they had all exited.
 fn runs_again(spec: &ServiceSpec, tasks: &[&v1::TaskChange]) -> bool {
     let started = tasks
         .iter()
@@ -212,28 +256,33 @@ fn runs_again(spec: &ServiceSpec, tasks: &[&v1::TaskChange]) -> bool {
 /// Groups the tasks by what happens to them. The nodes of new tasks are left out, because they depend on the
 /// order in which tasks become ready.
 fn effects(tasks: &[&v1::TaskChange]) -> Vec<String> {
-    let mut groups: BTreeMap<(i32, String), Vec<String>> = BTreeMap::new();
+    let mut names_by_effect: BTreeMap<(i32, String), Vec<String>> = BTreeMap::new();
     for task in tasks {
         let detail = match (task.effect(), &task.from, &task.waiting) {
             (TaskEffect::Wait, _, Some(reason)) => format!(": {}", one_line(reason)),
             (TaskEffect::Move, Some(from), _) => format!(" away from node {}", one_line(from)),
             (_, _, _) => String::new(),
         };
-        groups
+        names_by_effect
             .entry((task.effect, detail))
             .or_default()
             .push(one_line(&task.name));
     }
-    let line = |((effect, detail), names): ((i32, String), Vec<String>)| {
-        let verb = match TaskEffect::try_from(effect).unwrap_or_default() {
-            TaskEffect::Start => "start",
-            TaskEffect::Stop => "stop",
-            TaskEffect::Replace => "replace",
-            TaskEffect::Move => "move",
-            TaskEffect::Wait => "cannot start",
-            TaskEffect::Unspecified => "change",
-        };
-        format!("{verb} {}{detail}", listed(&names, TASKS_MAX))
-    };
-    groups.into_iter().map(line).collect()
+    let mut lines = Vec::new();
+    for ((effect, detail), names) in names_by_effect {
+        let verb = verb(TaskEffect::try_from(effect).unwrap_or_default());
+        lines.push(format!("{verb} {}{detail}", listed(&names, TASKS_MAX)));
+    }
+    lines
+}
+
+fn verb(effect: TaskEffect) -> &'static str {
+    match effect {
+        TaskEffect::Start => "start",
+        TaskEffect::Stop => "stop",
+        TaskEffect::Replace => "replace",
+        TaskEffect::Move => "move",
+        TaskEffect::Wait => "cannot start",
+        TaskEffect::Unspecified => "change",
+    }
 }

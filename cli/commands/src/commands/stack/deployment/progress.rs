@@ -1,5 +1,8 @@
-//! Shows the steps of a deployment: on a terminal with a bar for each service in progress, elsewhere as a line
-//! for each change. Also words the outcome.
+//! Shows the progress of a deployment, and words its outcome.
+//!
+//! A terminal gets a bar for each step in progress, and a line for each finished one. Any other output gets a line for
+//! each change. The managers send the state of all steps in every response, so this module remembers what it has
+//! printed, and does not repeat it.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +38,7 @@ const REASON_CHARS_MAX: usize = 120;
 pub(super) struct StepProgress {
     is_quiet: bool,
     is_rollback: bool,
-    /// The last line about each object.
+    /// For the kind and the name of each object, the [`fingerprint`] of the last line about it.
     printed: BTreeMap<(i32, String), String>,
 }
 
@@ -48,16 +51,37 @@ impl StepProgress {
         }
     }
 
+    /// Prints what has changed since the previous response.
     pub(super) fn show(&mut self, response: &v1::WatchStackResponse, out: &mut Out) {
-        let failure = response
-            .revision
-            .as_ref()
-            .and_then(|revision| revision.failure.as_ref());
-        let is_undoing = matches!(
+        self.announce_rollback(response, out);
+        for step in &response.steps {
+            if self.gets_line(step, out.screen)
+                && let Some(line) = line(step)
+            {
+                let fingerprint = fingerprint(step, &line, out.screen);
+                let object = (step.kind, step.name.clone());
+                let previous = self.printed.insert(object, fingerprint.clone());
+                if previous != Some(fingerprint) {
+                    out.note(line);
+                }
+            }
+        }
+        if out.screen == Screen::Terminal && !self.is_quiet {
+            out.show_live(&bars(&response.steps));
+        }
+    }
+
+    /// Reports once that a failed deployment has turned into a rollback. The steps then start over.
+    fn announce_rollback(&mut self, response: &v1::WatchStackResponse, out: &mut Out) {
+        let is_rolling_back = matches!(
             status(response),
             Some(Status::RollingBack | Status::RolledBack | Status::RollbackFailed)
         );
-        if let Some(failure) = failure.filter(|_| is_undoing && !self.is_rollback) {
+        if is_rolling_back
+            && !self.is_rollback
+            && let Some(revision) = &response.revision
+            && let Some(failure) = &revision.failure
+        {
             self.is_rollback = true;
             self.printed.clear();
             if !self.is_quiet {
@@ -67,50 +91,54 @@ impl StepProgress {
                 ));
             }
         }
-        for step in &response.steps {
-            let is_warning = step.state() == State::Failed && step.kind() != Kind::Service;
-            let is_shown = is_warning
-                || !self.is_quiet
-                    && (step.state() == State::Done
-                        || out.screen == Screen::Lines
-                        || has_long_reason(step));
-            let Some(line) = line(step).filter(|_| is_shown) else {
-                continue;
-            };
-            // The counts of a finished step can still change.
-            let key = if step.state() == State::Done {
-                String::new()
-            } else if out.screen == Screen::Terminal && step.state() == State::Running {
-                // The bar shows the counts.
-                reason(step).unwrap_or_default()
-            } else {
-                line.clone()
-            };
-            if self
-                .printed
-                .insert((step.kind, step.name.clone()), key.clone())
-                != Some(key)
-            {
-                out.note(line);
-            }
+    }
+
+    /// Returns whether the step is reported in a line, and not only in a bar.
+    fn gets_line(&self, step: &v1::StackStep, screen: Screen) -> bool {
+        let is_warning = step.state() == State::Failed && step.kind() != Kind::Service;
+        if is_warning {
+            return true;
         }
-        if out.screen == Screen::Terminal && !self.is_quiet {
-            out.show_live(&bars(&response.steps));
+        if self.is_quiet {
+            return false;
         }
+        step.state() == State::Done || screen == Screen::Lines || has_long_reason(step)
     }
 }
 
+/// Returns the part of a step's line that has to change before the step gets another line.
+fn fingerprint(step: &v1::StackStep, line: &str, screen: Screen) -> String {
+    if step.state() == State::Done {
+        // The counts of a finished step can still change, but the step is reported only once.
+        String::new()
+    } else if screen == Screen::Terminal && step.state() == State::Running {
+        // The bar shows the counts.
+        reason(step).unwrap_or_default()
+    } else {
+        line.to_owned()
+    }
+}
+
+/// Returns what a step waits for: the message of its rollout, or else its obstacle.
 fn reason(step: &v1::StackStep) -> Option<String> {
-    let reason = [&step.rollout, &step.obstacle]
-        .into_iter()
-        .find(|reason| !reason.is_empty());
-    reason.map(|reason| one_line(reason))
+    if !step.rollout.is_empty() {
+        Some(one_line(&step.rollout))
+    } else if !step.obstacle.is_empty() {
+        Some(one_line(&step.obstacle))
+    } else {
+        None
+    }
+}
+
+fn as_usize(count: impl TryInto<usize>) -> usize {
+    count.try_into().unwrap_or(usize::MAX)
 }
 
 fn has_long_reason(step: &v1::StackStep) -> bool {
     reason(step).is_some_and(|reason| reason.chars().count() > REASON_CHARS_MAX)
 }
 
+/// Returns a string like "2 of 3 running", followed by the reason if there is one.
 fn counts(step: &v1::StackStep, reason: Option<String>) -> String {
     let goal = match (step.is_job, step.complete) {
         (true, _) => "complete",
@@ -126,11 +154,12 @@ fn counts(step: &v1::StackStep, reason: Option<String>) -> String {
     )
 }
 
+/// Returns the line about a step, or `None` if its state is not worth a line.
 fn line(step: &v1::StackStep) -> Option<String> {
     let name = &step.name;
     let noun = plan::noun(step.kind());
-    let [ready, complete] =
-        [step.ready, step.complete].map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+    let ready = as_usize(step.ready);
+    let complete = as_usize(step.complete);
     Some(match (step.state(), step.action()) {
         (State::Pending | State::Unspecified, _)
         | (State::Done, Action::Wait | Action::Restore) => return None,
@@ -159,6 +188,7 @@ fn line(step: &v1::StackStep) -> Option<String> {
     })
 }
 
+/// Returns the live display of a terminal: the number of finished steps, and a bar for each running one.
 fn bars(steps: &[v1::StackStep]) -> Vec<String> {
     let finished = steps
         .iter()
@@ -168,47 +198,42 @@ fn bars(steps: &[v1::StackStep]) -> Vec<String> {
         finished.count(),
         counted(steps.len(), "step")
     )];
-    let running = || {
-        steps
-            .iter()
-            .filter(|step| step.state() == State::Running)
-            .take(BARS_MAX)
-    };
-    let width = running()
-        .map(|step| step.name.len())
-        .max()
-        .unwrap_or_default();
-    lines.extend(running().map(|step| {
-        let [ready, slots] =
-            [step.ready, step.slots].map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+    let running_steps: Vec<_> = steps
+        .iter()
+        .filter(|step| step.state() == State::Running)
+        .take(BARS_MAX)
+        .collect();
+    let name_lengths = running_steps.iter().map(|step| step.name.len());
+    let name_width = name_lengths.max().unwrap_or_default();
+    for step in running_steps {
+        let bar = bar(as_usize(step.ready), as_usize(step.slots), BAR_WIDTH);
         let text = if step.action() == Action::Remove {
             "stopping".to_owned()
         } else {
-            counts(
-                step,
-                reason(step).map(|reason| cut(&reason, REASON_CHARS_MAX)),
-            )
+            let short_reason = reason(step).map(|reason| cut(&reason, REASON_CHARS_MAX));
+            counts(step, short_reason)
         };
-        format!(
-            "{:width$} {} {text}",
-            step.name,
-            bar(ready, slots, BAR_WIDTH)
-        )
-    }));
+        lines.push(format!("{:name_width$} {bar} {text}", step.name));
+    }
     lines
 }
 
-/// Returns whether the deployment has finished, or the report of its failure.
-pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool, String> {
-    let Some(revision) = &last.revision else {
+/// Judges the last response about a deployment. Returns `true` if it has succeeded, and `false` if it is still in
+/// progress. The error is the report of its failure.
+pub(super) fn outcome(stack: &str, last_response: &v1::WatchStackResponse) -> Result<bool, String> {
+    let Some(revision) = &last_response.revision else {
         return Err(format!(
             "stack {stack} was removed during its deployment; deploy it again if that was a \
              mistake"
         ));
     };
     let number = revision.number;
-    let mut lines: Vec<_> = revision.failure.as_ref().map(failure).collect();
-    let next = revision.failure.as_ref().map(next_step).unwrap_or_default();
+    let mut lines = Vec::new();
+    let mut advice = String::new();
+    if let Some(failure) = &revision.failure {
+        lines.push(describe_failure(failure));
+        advice = next_step(failure);
+    }
     match revision.status() {
         Status::Deployed => return Ok(true),
         Status::Deploying | Status::RollingBack => return Ok(false),
@@ -217,16 +242,23 @@ pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool
              `muster stack history {stack}` shows it"
         )),
         Status::RolledBack => {
-            lines.extend(plan::skipped_jobs(&last.skipped_jobs));
+            lines.extend(plan::skipped_jobs(&last_response.skipped_jobs));
             lines.push(format!(
-                "revision {number} is rolled back, and stack {stack} runs as before; {next}fix \
+                "revision {number} is rolled back, and stack {stack} runs as before; {advice}fix \
                  the cause and deploy again"
             ));
         }
         Status::RollbackFailed => {
-            let failed = last.steps.iter().filter_map(|step| step.failure.as_ref());
-            lines
-                .extend(failed.map(|one| format!("the rollback has failed too: {}", failure(one))));
+            for failure in last_response
+                .steps
+                .iter()
+                .filter_map(|step| step.failure.as_ref())
+            {
+                lines.push(format!(
+                    "the rollback has failed too: {}",
+                    describe_failure(failure)
+                ));
+            }
             lines.push(format!(
                 "stack {stack} is not restored completely; check `muster status`, then deploy \
                  again or run `muster stack rollback {stack}`"
@@ -234,25 +266,28 @@ pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool
         }
         Status::Failed | Status::Unspecified => lines.push(format!(
             "revision {number} of stack {stack} has stopped there, and nothing was undone; \
-             {next}fix the cause and run the same command again"
+             {advice}fix the cause and run the same command again"
         )),
     }
     Err(lines.join("\n"))
 }
 
-fn failure(failure: &v1::StackFailure) -> String {
-    let task = failure
-        .task
-        .clone()
-        .and_then(|task| Failure::try_from(task).ok());
-    let task = task.map(|task| report::failed_task(&failure.name, &task));
+/// Returns the summary of a failure, followed by indented lines about the task that has caused it.
+fn describe_failure(failure: &v1::StackFailure) -> String {
+    let mut details = Vec::new();
+    if let Some(task) = &failure.task
+        && let Ok(task_failure) = Failure::try_from(task.clone())
+    {
+        details.push(report::failed_task(&failure.name, &task_failure));
+    }
     format!(
         "{}{}",
         one_line(&failure.summary),
-        problem::indented(task.into_iter().collect())
+        problem::indented(details)
     )
 }
 
+/// Returns the beginning of the advice after a failure. It is empty or ends with a comma, so more advice can follow.
 fn next_step(failure: &v1::StackFailure) -> String {
     let name = &failure.name;
     match failure.reason() {
