@@ -1,8 +1,15 @@
-//! `muster import`: takes over a running Docker Swarm.
+//! `muster import` takes over a running Docker Swarm. It runs on a Swarm manager, and is a client of both clusters.
 //!
-//! The `survey` reads both clusters, the pure `plan` decides, and `copy`, `switch` and `undo` carry that out.
-//! A plan names only what is missing, so a command that was killed continues when it is repeated. A service starts in
-//! one cluster only after all tasks of its group have stopped in the other.
+//! `import swarm` copies Swarm's objects. Its services arrive *held*: they exist in Muster, but get no tasks.
+//! `import switch` then stops a *group* of services in Swarm and starts it in Muster. A group has all services that
+//! share a stack, a network or a volume. `import switch --undo` gives the group back.
+//!
+//! Each command has three steps. `survey` reads both clusters, `plan` decides without any I/O, and `copy`, `switch` or
+//! `undo` carries the plan out. They keep two invariants:
+//!
+//! - A service starts in one cluster only after all tasks of its group have stopped in the other.
+//! - A plan names only what is still missing, so a command that was killed continues when it is repeated. The `journal`
+//!   stores what a survey can no longer see once a switch has removed the services from Swarm.
 
 mod copy;
 mod engine;
@@ -17,7 +24,7 @@ mod undo;
 
 use std::{path::PathBuf, time::Duration};
 
-use muster_types::{parse, task::SettingsLevel};
+use muster_types::parse;
 use tokio::time::{Instant, sleep};
 
 use self::{engine::SwarmEngine, plan::AnonymousVolumes};
@@ -26,10 +33,9 @@ use crate::{
     connect::Daemon,
     context::Context,
     error::Error,
-    spec::managers,
 };
 
-/// Each wait of a switch adds up to this to its pause.
+/// Interval of the checks in [`wait`]. Each wait during a switch can lengthen the services' downtime by this much.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of simultaneous requests to one cluster.
 const CONCURRENT_MAX: usize = 16;
@@ -114,7 +120,6 @@ pub async fn run(
         engine: SwarmEngine::open(&flags.docker_socket).await?,
         daemon: context.connect().await?,
     };
-    managers::check_settings(&clusters.daemon, SettingsLevel::Privileges).await?;
     match &command {
         Command::Swarm(_) => copy::run(&clusters, flags, standalone, context.out).await,
         Command::Switch {
@@ -141,7 +146,8 @@ pub async fn run(
     }
 }
 
-/// Repeats a check until it names nothing to wait for. Fails at the timeout with what it named last.
+/// Repeats `check` until it returns `None`. Until then, it returns a message that says what it is waiting for. After
+/// the timeout, the last such message becomes the error.
 async fn wait(
     timeout: Duration,
     mut check: impl AsyncFnMut() -> Result<Option<String>, Error>,

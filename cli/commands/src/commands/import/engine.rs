@@ -1,4 +1,7 @@
-//! A client of Docker Engine on a Swarm manager.
+//! A client of Docker Engine on a Swarm manager. The import makes all of its requests to Swarm through it.
+//!
+//! While the client exists, it locks the directory of the socket, so only one import runs on a host at a time. Every
+//! request has a timeout, and every error says what the user can do about it.
 
 use std::{
     fs::File,
@@ -24,16 +27,16 @@ pub(super) struct SwarmEngine {
     socket: PathBuf,
     pub(super) node_id: String,
     pub(super) cluster_id: String,
-    /// Keeps a second import on this host out.
+    /// The locked directory of the socket. It is `None` if that directory cannot be opened.
     _lock: Option<File>,
 }
 
 impl SwarmEngine {
+    /// Takes the lock, and checks that the engine is a Swarm manager.
     pub(super) async fn open(socket: &Path) -> Result<Self, Error> {
-        let lock = File::open(socket.with_file_name(".")).ok();
-        if lock
-            .as_ref()
-            .is_some_and(|dir| matches!(dir.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+        let socket_dir = File::open(socket.with_file_name(".")).ok();
+        if let Some(dir) = &socket_dir
+            && let Err(std::fs::TryLockError::WouldBlock) = dir.try_lock()
         {
             return Err(Error::Failed(
                 "another import runs on this host; wait for it".to_owned(),
@@ -43,7 +46,7 @@ impl SwarmEngine {
             socket: socket.to_owned(),
             node_id: String::new(),
             cluster_id: String::new(),
-            _lock: lock,
+            _lock: socket_dir,
         };
         let swarm = engine.get::<EngineInfo>("/info").await?.swarm;
         if !swarm.control_available {
@@ -58,7 +61,7 @@ impl SwarmEngine {
         })
     }
 
-    /// An object that is gone already counts as deleted.
+    /// Sends a request, and returns the body of its response. A `DELETE` also succeeds if the object does not exist.
     pub(super) async fn call(
         &self,
         method: Method,
@@ -67,14 +70,14 @@ impl SwarmEngine {
     ) -> Result<Bytes, Error> {
         let exchange =
             docker::exchange(&self.socket, method.clone(), path, body, RESPONSE_BYTES_MAX);
-        match tokio::time::timeout(CALL_TIMEOUT, exchange)
-            .await
-            .map_err(io::Error::from)
-            .flatten()
-        {
+        let outcome = match tokio::time::timeout(CALL_TIMEOUT, exchange).await {
+            Ok(outcome) => outcome,
+            Err(elapsed) => Err(io::Error::from(elapsed)),
+        };
+        match outcome {
             Ok(response)
                 if response.status().is_success()
-                    || response.status() == 404 && method == Method::DELETE =>
+                    || (response.status() == 404 && method == Method::DELETE) =>
             {
                 Ok(response.into_body())
             }
@@ -101,7 +104,8 @@ impl SwarmEngine {
         path: &str,
         body: Vec<u8>,
     ) -> Result<T, Error> {
-        serde_json::from_slice(&self.call(method, path, body).await?).map_err(|_| {
+        let response = self.call(method, path, body).await?;
+        serde_json::from_slice(&response).map_err(|_| {
             Error::Failed(format!(
                 "{} does not respond like Docker Engine; check --docker-socket",
                 self.socket.display()
@@ -113,11 +117,12 @@ impl SwarmEngine {
         self.json(Method::GET, path, Vec::new()).await
     }
 
+    /// Returns a list of objects. Docker responds with null instead of some empty lists.
     pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Error> {
         Ok(self.get::<Option<Vec<T>>>(path).await?.unwrap_or_default())
     }
 
-    /// Returns the id of the new object.
+    /// Creates an object, and returns its id.
     pub(super) async fn create(&self, path: &str, body: &Value) -> Result<String, Error> {
         let body = body.to_string().into_bytes();
         Ok(self.json::<ObjectId>(Method::POST, path, body).await?.id)

@@ -1,4 +1,8 @@
-//! Runs the probes of a switch, which check the placement and pull the images while Swarm still serves.
+//! Runs the probes of a switch, while Swarm still serves.
+//!
+//! A probe is a job in Muster that idles in the image of one service, with that service's placement and reservations.
+//! It shows that the nodes have room for the service, and makes them pull its image, so the pull is not part of the
+//! downtime. All probes are removed before the switch continues, because the services need their reservations.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,7 +12,7 @@ use muster_types::{pin::digest_of, service::ServiceSpec};
 use super::{
     copy,
     plan::switch::{ImageProbe, SwitchPlan},
-    survey::{PROBE_PREFIX, own_services},
+    survey::{PROBE_PREFIX, muster_services},
     wait,
 };
 use crate::{
@@ -17,59 +21,76 @@ use crate::{
     object::{self, Task},
 };
 
-/// Least time for the pulls, and for the removal of the probes. Neither is part of the pause.
+/// Minimum timeout for the pulls, and the timeout for the removal of the probes. Neither is part of the downtime.
 const TIMEOUT_MIN: Duration = Duration::from_secs(120);
 
 /// Checks with a dry run that the managers admit the services, and that the nodes have a place for all probes at once.
 pub(super) async fn check(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Error> {
-    let probes = &plan.probes;
-    // A killed command may have left probes under their real names.
-    let name = |probe: &ImageProbe| format!("{}-0", probe.spec.name);
-    let renamed = probes.iter().map(|probe| ServiceSpec {
-        name: name(probe),
-        ..probe.spec.clone()
-    });
-    let held = plan.starts.iter().enumerate().map(|(number, start)| {
+    let mut requests = Vec::new();
+    for probe in &plan.probes {
+        let spec = ServiceSpec {
+            name: preview_name(probe),
+            ..probe.spec.clone()
+        };
+        requests.push(create_request(&spec));
+    }
+    // The services are previewed as held copies under other names, so they are admitted but not placed.
+    for (number, start) in plan.starts.iter().enumerate() {
         let mut spec = start.spec.clone().held();
         spec.name = format!("{PROBE_PREFIX}{number}");
-        // The imported service has them.
-        spec.task
-            .networks
-            .iter_mut()
-            .for_each(|network| network.aliases.clear());
-        spec
-    });
-    let requests = renamed.chain(held).map(|spec| {
-        let create = v1::CreateServiceRequest {
-            spec: Some((&spec).into()),
-            login: None,
-        };
-        v1::ServiceRequest {
-            request: Some(Request::Create(create)),
+        // The aliases would conflict with those of the imported service.
+        for network in &mut spec.task.networks {
+            network.aliases.clear();
         }
-    });
-    let request = v1::PreviewServicesRequest {
-        requests: requests.collect(),
-    };
-    let response = daemon.control().preview_services(request).await;
-    let found = response?.into_inner().preview;
-    let found = found.ok_or_else(|| object::missing("the preview"))?;
-    let check = |probe: &ImageProbe| probe.check_preview(&name(probe), &found);
-    probes.iter().try_for_each(check).map_err(Error::Failed)
+        requests.push(create_request(&spec));
+    }
+    let request = v1::PreviewServicesRequest { requests };
+    let response = daemon
+        .control()
+        .preview_services(request)
+        .await?
+        .into_inner();
+    let preview = response
+        .preview
+        .ok_or_else(|| object::missing("the preview"))?;
+    for probe in &plan.probes {
+        probe
+            .check_preview(&preview_name(probe), &preview)
+            .map_err(Error::Failed)?;
+    }
+    Ok(())
 }
 
-/// Returns the digest of each service's image. The probes are gone afterwards.
+/// Returns the name of a probe in the dry run. A killed command may have left a probe under its real name.
+fn preview_name(probe: &ImageProbe) -> String {
+    format!("{}-0", probe.spec.name)
+}
+
+fn create_request(spec: &ServiceSpec) -> v1::ServiceRequest {
+    let create = v1::CreateServiceRequest {
+        spec: Some(spec.into()),
+        login: None,
+    };
+    v1::ServiceRequest {
+        request: Some(Request::Create(create)),
+    }
+}
+
+/// Runs the probes, and returns the digest of each service's image by the service's name. The probes are removed even
+/// if they fail.
 pub(super) async fn pull(
     daemon: &Daemon,
     probes: &[ImageProbe],
     timeout: Duration,
 ) -> Result<BTreeMap<String, String>, Error> {
     let outcome = start(daemon, probes, timeout.max(TIMEOUT_MIN)).await;
-    let removed = remove(daemon).await;
+    let removal = remove(daemon).await;
     let digests = outcome?;
-    removed.map(|()| digests)
+    removal?;
+    Ok(digests)
 }
 
+/// Creates the probes, and waits until enough of their tasks run.
 async fn start(
     daemon: &Daemon,
     probes: &[ImageProbe],
@@ -79,16 +100,19 @@ async fn start(
     for probe in probes {
         copy::create(daemon, &probe.spec).await?;
         let created = daemon.service(&probe.spec.name).await?;
-        let digest = digest_of(&created.spec.task.container);
-        digests.extend(digest.map(|digest| (probe.service.clone(), digest)));
+        if let Some(digest) = digest_of(&created.spec.task.container) {
+            digests.insert(probe.service.clone(), digest);
+        }
     }
     wait(timeout, async || {
         let tasks = daemon.tasks(v1::ListTasksRequest::default()).await?;
-        let mut waiting = None;
+        // All probes are checked, so one that has failed ends the wait even if an earlier one is still pulling.
+        let mut first_reason = None;
         for probe in probes {
-            waiting = waiting.or(probe.progress(&tasks).map_err(Error::Failed)?);
+            let reason = probe.progress(&tasks).map_err(Error::Failed)?;
+            first_reason = first_reason.or(reason);
         }
-        Ok(waiting)
+        Ok(first_reason)
     })
     .await?;
     Ok(digests)
@@ -96,30 +120,30 @@ async fn start(
 
 /// Removes all probes, and waits until they have given back their reservations.
 pub(super) async fn remove(daemon: &Daemon) -> Result<(), Error> {
-    for own in own_services(daemon).await? {
-        if own.spec.name.starts_with(PROBE_PREFIX) {
-            let request = v1::RemoveServiceRequest { id: own.id };
+    for service in muster_services(daemon).await? {
+        if service.spec.name.starts_with(PROBE_PREFIX) {
+            let request = v1::RemoveServiceRequest { id: service.id };
             daemon.control().remove_service(request).await?;
         }
     }
-    stopped(daemon, TIMEOUT_MIN, |task| {
+    wait_until_stopped(daemon, TIMEOUT_MIN, |task| {
         task.service_name.starts_with(PROBE_PREFIX) && !task.node_is_down
     })
     .await
 }
 
-/// Waits until these of Muster's tasks have no containers that run.
-pub(super) async fn stopped(
+/// Waits until all of Muster's tasks for which `is_awaited` returns `true` have stopped.
+pub(super) async fn wait_until_stopped(
     daemon: &Daemon,
     timeout: Duration,
     is_awaited: impl Fn(&Task) -> bool,
 ) -> Result<(), Error> {
     wait(timeout, async || {
         let tasks = daemon.tasks(v1::ListTasksRequest::default()).await?;
-        let left = tasks.iter().find(|task| {
+        let unstopped = tasks.iter().find(|task| {
             is_awaited(task) && task.node_id.is_some() && !task.status.state.is_final()
         });
-        Ok(left.map(|task| {
+        Ok(unstopped.map(|task| {
             let name = task.name();
             format!("task {name} has not stopped; check its node, and repeat the command")
         }))

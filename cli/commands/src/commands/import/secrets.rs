@@ -1,4 +1,8 @@
-//! Reads the values of Swarm's secrets, which its API does not return, from a temporary service. They stay in memory.
+//! Reads the values of Swarm's secrets for `muster import swarm`.
+//!
+//! Swarm's API never returns those values. So this module starts a temporary service on the local node that mounts the
+//! secrets, and prints each of them in its container. The image is Muster's own demo application, which is loaded into
+//! the engine and needs no registry. The values are kept only in memory.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,7 +25,7 @@ pub(super) async fn read(
     secrets: &[&SwarmFile],
     standalone: &dyn StandaloneCommands,
 ) -> Result<BTreeMap<String, Vec<u8>>, Error> {
-    // An import that was killed has left it.
+    // An import that was killed may have left the service behind.
     engine.delete("services", SERVICE).await?;
     if secrets.is_empty() {
         return Ok(BTreeMap::new());
@@ -34,13 +38,14 @@ pub(super) async fn read(
     engine
         .call(http::Method::POST, "/images/load", archive)
         .await?;
-    let values = from_task(engine, secrets).await;
+    let values = read_through_task(engine, secrets).await;
     engine.delete("services", SERVICE).await?;
     drop(engine.delete("images", &format!("{IMAGE}?force=1")).await);
     values
 }
 
-async fn from_task(
+/// Starts the temporary service, and reads the secrets from its container. The caller removes the service.
+async fn read_through_task(
     engine: &SwarmEngine,
     secrets: &[&SwarmFile],
 ) -> Result<BTreeMap<String, Vec<u8>>, Error> {
@@ -76,14 +81,15 @@ async fn from_task(
     .await?;
     let mut values = BTreeMap::new();
     for secret in secrets {
-        let value = read_one(engine, &container, secret).await?;
+        let value = read_secret(engine, &container, secret).await?;
         values.insert(secret.id.clone(), value);
     }
     Ok(values)
 }
 
-/// `docker cp` returns nothing for a secret, without an error.
-async fn read_one(
+/// Prints one secret in the container, and returns the output. Copying the file instead would not work: `docker cp`
+/// returns nothing for a secret, and no error either.
+async fn read_secret(
     engine: &SwarmEngine,
     container: &str,
     secret: &SwarmFile,
@@ -109,20 +115,22 @@ async fn read_one(
         Ok((details.exit_code != Some(0)).then(|| failure.clone()))
     })
     .await?;
-    payload(&output)
-        .filter(|value| !value.is_empty())
-        .ok_or(Error::Failed(failure))
+    match payload(&output) {
+        Some(value) if !value.is_empty() => Ok(value),
+        Some(_) | None => Err(Error::Failed(failure)),
+    }
 }
 
-/// Joins the frames of Docker's stream, each of which has its length in a header of eight bytes.
+/// Joins the frames of Docker's output stream. Each frame has a header of eight bytes, whose last four are its length.
+/// Returns `None` if the stream is cut off.
 fn payload(mut stream: &[u8]) -> Option<Vec<u8>> {
-    let mut all = Vec::new();
+    let mut payload = Vec::new();
     while !stream.is_empty() {
         let (header, rest) = stream.split_first_chunk::<8>()?;
-        let (frame, rest) =
-            rest.split_at_checked(u32::from_be_bytes(*header.last_chunk()?) as usize)?;
-        all.extend_from_slice(frame);
+        let length = u32::from_be_bytes(*header.last_chunk()?);
+        let (frame, rest) = rest.split_at_checked(length as usize)?;
+        payload.extend_from_slice(frame);
         stream = rest;
     }
-    Some(all)
+    Some(payload)
 }

@@ -1,4 +1,7 @@
-//! The objects of Docker Engine's API, with the fields that the import reads. Null counts as a missing field.
+//! The objects of Docker Engine's API, with only the fields that the import reads.
+//!
+//! Reading is lenient: a field that is missing or null gets its default. The spec of a service also keeps its original
+//! JSON, because an undo has to give Swarm the fields that Muster does not know.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,9 +14,10 @@ use muster_types::service::STACK_LABEL;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
-/// The label with the constraints that an undo has added in Swarm, between commas.
+/// The label of a Swarm service that lists the constraints which an undo has added, separated by commas.
 const PIN_LABEL: &str = "muster.import.constraint";
 
+/// Declares structs whose fields have Docker's names, and get their default if they are missing or null.
 macro_rules! objects {
     ($($name:ident { $($(#[$rule:meta])* $field:ident: $kind:ty,)* })*) => {$(
         #[derive(Clone, Debug, Default, Deserialize)]
@@ -28,12 +32,12 @@ macro_rules! objects {
     )*};
 }
 
-fn or_default<'de, D, T>(from: D) -> Result<T, D::Error>
+fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: Default + Deserialize<'de>,
 {
-    Ok(Option::deserialize(from)?.unwrap_or_default())
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 objects! {
@@ -184,20 +188,20 @@ pub(super) enum SwarmTaskState {
     Running,
     Complete,
     Failed,
-    /// It was stopped or given up.
+    /// Any other state, such as `shutdown`, `rejected` or `orphaned`.
     #[default]
     #[serde(other)]
     Other,
 }
 
 impl SwarmTask {
-    /// Returns whether it has a container that runs or is about to.
+    /// Returns whether the task has a node, and is running or about to run there.
     pub(super) fn may_run(&self) -> bool {
         use SwarmTaskState::{Complete, Failed, Other};
         !self.is_pending() && !matches!(self.status.state, Complete | Failed | Other)
     }
 
-    /// Returns whether it waits for a node.
+    /// Returns whether the task waits for a node.
     pub(super) fn is_pending(&self) -> bool {
         matches!(
             self.status.state,
@@ -213,11 +217,12 @@ impl SwarmTask {
         &self.status.container_status.container_id
     }
 
+    /// Returns the time of the task's creation, since the Unix epoch.
     pub(super) fn created(&self) -> Duration {
         since_epoch(&self.created_at)
     }
 
-    /// Returns the time at which it entered its state.
+    /// Returns the time at which the task entered its state, since the Unix epoch.
     pub(super) fn changed(&self) -> Duration {
         since_epoch(&self.status.timestamp)
     }
@@ -234,7 +239,7 @@ fn since_epoch(time: &str) -> Duration {
 pub(super) struct SwarmSpec {
     json: Value,
     pub(super) typed: ServiceSpec,
-    /// If this is set, `typed` has only the name and the labels.
+    /// The reason why the spec cannot be read. If this is set, `typed` has only the name and the labels.
     pub(super) error: Option<String>,
 }
 
@@ -243,8 +248,9 @@ impl From<Value> for SwarmSpec {
         let (typed, error) = match serde_json::from_value::<ServiceSpec>(json.clone()) {
             Ok(typed) => (typed, None),
             Err(error) => {
-                let known = json!({"Name": json["Name"], "Labels": json["Labels"]});
-                let typed: ServiceSpec = serde_json::from_value(known).unwrap_or_default();
+                let name_and_labels = json!({"Name": json["Name"], "Labels": json["Labels"]});
+                let typed: ServiceSpec =
+                    serde_json::from_value(name_and_labels).unwrap_or_default();
                 (typed, Some(error.to_string()))
             }
         };
@@ -263,7 +269,7 @@ impl SwarmSpec {
         &self.typed.name
     }
 
-    /// Returns the service's own name if it has no stack.
+    /// Returns the name of the service's stack, or the name of the service if it has no stack.
     pub(super) fn stack(&self) -> &str {
         let labels = &self.typed.labels;
         labels.get(STACK_LABEL).unwrap_or(&self.typed.name)
@@ -280,14 +286,14 @@ impl SwarmSpec {
         placement.map_or_else(Vec::new, |placement| placement.constraints.clone())
     }
 
-    /// Returns the JSON with further constraints, which the next switch removes again.
+    /// Returns the JSON with further constraints. It lists them in [`PIN_LABEL`], so the next switch can remove them.
     pub(super) fn constrained(&self, mut added: Vec<String>) -> Value {
         let mut json = self.json.clone();
-        let all = self.constraints();
-        added.retain(|constraint| !all.contains(constraint));
+        let existing = self.constraints();
+        added.retain(|constraint| !existing.contains(constraint));
         if !added.is_empty() {
             json["Labels"][PIN_LABEL] = added.join(",").into();
-            json["TaskTemplate"]["Placement"]["Constraints"] = [all, added].concat().into();
+            json["TaskTemplate"]["Placement"]["Constraints"] = [existing, added].concat().into();
         }
         json
     }
@@ -298,28 +304,35 @@ impl SwarmService {
     pub(super) fn spec_to_save(&self) -> SwarmSpec {
         let mut json = self.spec.json.clone();
         let typed = &self.spec.typed;
-        let key = |port: &Port| {
-            (
-                port.target_port,
-                port.protocol.clone(),
-                port.publish_mode.clone(),
-            )
-        };
         let ports = typed.endpoint_spec.iter().flat_map(|spec| &spec.ports);
         for (index, port) in ports.enumerate() {
-            let chosen = self.endpoint.ports.iter().find(|one| key(one) == key(port));
-            if let Some(chosen) = chosen.filter(|_| port.published_port == 0) {
-                json["EndpointSpec"]["Ports"][index] = json!(chosen);
+            if port.published_port == 0
+                && let Some(assigned) = self.assigned_port(port)
+            {
+                json["EndpointSpec"]["Ports"][index] = json!(assigned);
             }
         }
         if let Some(added) = typed.labels.get(PIN_LABEL) {
             let mut labels = typed.labels.clone();
             let mut constraints = self.spec.constraints();
             labels.remove(PIN_LABEL);
-            constraints.retain(|one| added.split(',').all(|added| added != one));
+            constraints.retain(|constraint| {
+                added
+                    .split(',')
+                    .all(|added_constraint| added_constraint != constraint)
+            });
             json["Labels"] = json!(labels);
             json["TaskTemplate"]["Placement"]["Constraints"] = constraints.into();
         }
         json.into()
+    }
+
+    /// Returns the port of the service's endpoint that Swarm has published for a port of the spec.
+    fn assigned_port(&self, port: &Port) -> Option<&Port> {
+        self.endpoint.ports.iter().find(|assigned| {
+            assigned.target_port == port.target_port
+                && assigned.protocol == port.protocol
+                && assigned.publish_mode == port.publish_mode
+        })
     }
 }

@@ -1,5 +1,8 @@
-//! Carries out `muster import switch`: pulls the images, pins the volumes, writes the journal, removes Swarm's
-//! services, and starts Muster's.
+//! Carries out `muster import switch`, which moves a group of services from Swarm to Muster.
+//!
+//! It pulls the images, pins the volumes and writes the journal while Swarm still serves. Then it removes the services
+//! from Swarm, waits until their tasks have stopped, and starts them in Muster. If they do not keep running there, it
+//! undoes the switch. A repeated command that finds the journal skips the pull, and continues with what is left.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,10 +17,10 @@ use tokio::time::{Instant, sleep};
 use super::{
     CONCURRENT_MAX, Clusters, ImportFlags, POLL_INTERVAL, copy,
     engine::SwarmEngine,
-    journal::{DataHosts, SavedService, SwitchJournal, stacks},
+    journal::{DataHosts, SavedService, SwitchJournal, stack_names},
     plan::{
-        service::unsettled,
-        switch::{MONITOR, ServiceStart, SwitchGroup, SwitchPlan, is_running},
+        service::unsettled_tasks,
+        switch::{MONITOR_PERIOD, ServiceStart, SwitchGroup, SwitchPlan, is_running},
     },
     probes,
     survey::SwarmSurvey,
@@ -29,11 +32,13 @@ use crate::{
     commands::image::share, connect::Daemon, context::Context, error::Error, object::Task, out::Out,
 };
 
-/// Maximum wait for the tasks that Swarm is starting. That of a service with a restart delay can take hours.
+/// Maximum wait for the tasks that Swarm is starting. A task with a restart delay could otherwise hold the switch up
+/// for hours.
 const SETTLE_MAX: Duration = Duration::from_secs(45);
 
-fn unchanged(why: impl Display) -> Error {
-    Error::Failed(format!("nothing was switched: {why}"))
+/// Returns the error of a switch that has stopped before it removed anything from Swarm.
+fn not_switched(reason: impl Display) -> Error {
+    Error::Failed(format!("nothing was switched: {reason}"))
 }
 
 pub(super) async fn run(
@@ -43,19 +48,20 @@ pub(super) async fn run(
     flags: &ImportFlags,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    settle(clusters, stack, flags, context.out).await?;
+    wait_for_starting_tasks(clusters, stack, flags, context.out).await?;
     let survey = SwarmSurvey::take(clusters).await?;
     let daemon = &clusters.daemon;
-    let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
+    let group =
+        SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(not_switched)?;
     if group.is_switched() {
-        for name in group.removed() {
+        for name in group.removed_services() {
             context.out.note(format_args!(
                 "service {name} has been removed since the switch"
             ));
         }
         return context.out.line(format_args!(
             "Muster has {} already; `muster status` shows whether all is well",
-            group.stacks()
+            group.stack_names()
         ));
     }
     if flags.dry_run {
@@ -63,12 +69,12 @@ pub(super) async fn run(
             context.out.line(line)?;
         }
     }
-    let plan = group.plan(stack).map_err(unchanged)?;
+    let plan = group.plan(stack).map_err(not_switched)?;
     if !flags.dry_run {
-        probes::remove(daemon).await.map_err(unchanged)?;
+        probes::remove(daemon).await.map_err(not_switched)?;
     }
     if group.journal.is_none() {
-        probes::check(daemon, &plan).await.map_err(unchanged)?;
+        probes::check(daemon, &plan).await.map_err(not_switched)?;
     }
     if flags.dry_run {
         return Ok(());
@@ -81,25 +87,27 @@ pub(super) async fn run(
             .collect();
         share::local_images(images, daemon, context).await?;
         context.out.note("pulling the images on the nodes");
-        let pulled = probes::pull(daemon, &plan.probes, timeout).await;
-        digests = pulled.map_err(unchanged)?;
+        digests = probes::pull(daemon, &plan.probes, timeout)
+            .await
+            .map_err(not_switched)?;
     }
     // A pull can take minutes, in which Swarm may have moved a task or received a deployment.
     let survey = SwarmSurvey::take(clusters).await?;
-    let checked = group;
-    let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
-    if let Some(name) = group.changed_since(&checked) {
-        return Err(unchanged(format!(
+    let checked_group = group;
+    let group =
+        SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(not_switched)?;
+    if let Some(name) = group.changed_since(&checked_group) {
+        return Err(not_switched(format!(
             "service {name} has just changed in Swarm; repeat the command"
         )));
     }
-    let plan = group.plan(stack).map_err(unchanged)?;
+    let plan = group.plan(stack).map_err(not_switched)?;
     if group.journal.is_none() {
-        follow_mounts(daemon, &survey, &group)
+        update_held_mounts(daemon, &survey, &group)
             .await
-            .map_err(unchanged)?;
+            .map_err(not_switched)?;
     }
-    pin_volumes(daemon, &plan).await.map_err(unchanged)?;
+    pin_volumes(daemon, &plan).await.map_err(not_switched)?;
     let journal = match group.journal {
         Some(journal) => {
             journal
@@ -109,8 +117,8 @@ pub(super) async fn run(
         }
         None => write_journal(&clusters.engine, &group, &digests).await?,
     };
-    // A task that Swarm cannot stop would also prevent the undo.
-    stopped(&clusters.engine, &survey, &journal).await?;
+    // If Swarm cannot stop a task of a service that was removed earlier, an undo would fail too. So that comes first.
+    wait_for_swarm_tasks(&clusters.engine, &survey, &journal).await?;
     let out = &mut *context.out;
     match hand_over(clusters, &survey, &journal, &plan, timeout, out).await {
         Ok(pause) => {
@@ -120,7 +128,7 @@ pub(super) async fn run(
             out.line(format_args!(
                 "Muster runs {} after a pause of {:.1} s; `muster import switch --undo {stack}` \
                  gives it back",
-                group.stacks(),
+                group.stack_names(),
                 pause.as_secs_f64()
             ))
         }
@@ -142,24 +150,18 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until the tasks that Swarm is just starting keep running or have failed. The switch needs only as many tasks
-/// as Swarm runs, and would succeed without these.
-async fn settle(
+/// Waits until the tasks that Swarm is just starting run steadily or have failed. The switch needs only as many tasks
+/// as Swarm runs, so without this wait it could succeed although those tasks fail in Muster.
+async fn wait_for_starting_tasks(
     clusters: &Clusters,
     stack: &str,
     flags: &ImportFlags,
     out: &mut Out,
 ) -> Result<(), Error> {
     let survey = SwarmSurvey::take(clusters).await?;
-    let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
-    let open = |tasks: &[SwarmTask], now| -> BTreeSet<String> {
-        let services = group.services.iter();
-        services
-            .flat_map(|one| unsettled(tasks, &one.saved.id, now))
-            .map(str::to_owned)
-            .collect()
-    };
-    let awaited = open(&survey.tasks, survey.now);
+    let group =
+        SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(not_switched)?;
+    let awaited = unsettled_ids(&group, &survey.tasks, survey.now);
     let began = Instant::now();
     if awaited.is_empty() || group.journal.is_some() {
         return Ok(());
@@ -167,7 +169,8 @@ async fn settle(
     out.note("waiting for Swarm's new tasks");
     while began.elapsed() < SETTLE_MAX {
         let tasks: Vec<SwarmTask> = clusters.engine.list("/tasks").await?;
-        if awaited.is_disjoint(&open(&tasks, survey.now + began.elapsed())) {
+        let still_unsettled = unsettled_ids(&group, &tasks, survey.now + began.elapsed());
+        if awaited.is_disjoint(&still_unsettled) {
             break;
         }
         sleep(POLL_INTERVAL).await;
@@ -175,14 +178,25 @@ async fn settle(
     Ok(())
 }
 
-/// Gives the held services the mounts that they have in Swarm now. A pin takes its path or device from those.
-async fn follow_mounts(
+/// Returns the ids of the group's tasks of which it is too early to say whether they keep running.
+fn unsettled_ids(group: &SwitchGroup<'_>, tasks: &[SwarmTask], now: Duration) -> BTreeSet<String> {
+    group
+        .services
+        .iter()
+        .flat_map(|service| unsettled_tasks(tasks, &service.saved.id, now))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Gives the held services the mounts that they have in Swarm now. When a volume is pinned, the managers take its path
+/// or its device from those mounts.
+async fn update_held_mounts(
     daemon: &Daemon,
     survey: &SwarmSurvey,
     group: &SwitchGroup<'_>,
 ) -> Result<(), Error> {
     for spec in group.services.iter().map(|service| &service.spec) {
-        let held = survey.own_services.get(&spec.name);
+        let held = survey.muster_services.get(&spec.name);
         if held.is_some_and(|held| held.spec.task.container.mounts != spec.task.container.mounts) {
             copy::replace_held(daemon, &spec.clone().held()).await?;
         }
@@ -190,6 +204,7 @@ async fn follow_mounts(
     Ok(())
 }
 
+/// Pins each volume to the node on which Swarm has its data.
 async fn pin_volumes(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Error> {
     for (name, node) in &plan.pins {
         let request = v1::ReplaceVolumeRequest {
@@ -203,6 +218,7 @@ async fn pin_volumes(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Error> {
     Ok(())
 }
 
+/// Stores the journal of a new switch in Swarm. `digests` has the digest of each service's image, by service name.
 async fn write_journal(
     engine: &SwarmEngine,
     group: &SwitchGroup<'_>,
@@ -226,7 +242,7 @@ async fn write_journal(
     })
 }
 
-/// Stops the group in Swarm, and starts it in Muster. Returns the pause.
+/// Stops the group in Swarm, and starts it in Muster. Returns the downtime.
 async fn hand_over(
     Clusters { engine, daemon }: &Clusters,
     survey: &SwarmSurvey,
@@ -235,17 +251,17 @@ async fn hand_over(
     timeout: Duration,
     out: &mut Out,
 ) -> Result<Duration, Error> {
-    let names = stacks(&journal.services);
+    let names = stack_names(&journal.services);
     let began = Instant::now();
     out.note(format_args!("stopping {names} in Swarm"));
     let removals = stream::iter(&plan.removals)
         .map(|id| engine.delete("services", id))
         .buffer_unordered(CONCURRENT_MAX);
-    // An undo must not begin while a request is on its way.
+    // All requests finish before an error is returned, because an undo must not begin while one is in flight.
     for removed in removals.collect::<Vec<_>>().await {
         removed?;
     }
-    stopped(engine, survey, journal).await?;
+    wait_for_swarm_tasks(engine, survey, journal).await?;
     out.note(format_args!("starting {names} in Muster"));
     let creations = stream::iter(&plan.starts)
         .map(|start| copy::replace_held(daemon, &start.spec))
@@ -253,69 +269,103 @@ async fn hand_over(
     for warnings in creations.collect::<Vec<_>>().await {
         out.warn(&warnings?);
     }
-    Ok(monitor(daemon, &plan.starts, timeout).await? - began)
+    let running_since = monitor(daemon, &plan.starts, timeout).await?;
+    Ok(running_since - began)
 }
 
-/// Waits for the tasks of removed services. Swarm lists one until its node has stopped the container.
-pub(super) async fn stopped(
+/// Waits until the tasks of all removed services of Swarm have stopped. Swarm lists such a task until its node has
+/// stopped the container.
+pub(super) async fn wait_for_swarm_tasks(
     engine: &SwarmEngine,
     survey: &SwarmSurvey,
     journal: &SwitchJournal,
 ) -> Result<(), Error> {
     wait(journal.stop_timeout(), async || {
         let tasks: Vec<SwarmTask> = engine.list("/tasks").await?;
-        let present: Vec<ObjectId> = engine.list("/services").await?;
-        let left = tasks.iter().find(|task| {
-            let service = &task.service_id;
-            let node = &task.node_id;
-            let is_own = journal.services.iter().any(|saved| saved.id == *service);
-            task.may_run()
-                && !service.is_empty()
-                && present.iter().all(|other| other.id != *service)
-                && (survey.is_ready(node) || is_own && survey.nodes.contains_key(node))
-        });
-        Ok(left.map(|task| {
-            format!(
-                "Swarm has not stopped a task on host {}; check that host, and repeat the command",
-                survey.hostname(&task.node_id)
-            )
-        }))
+        let services: Vec<ObjectId> = engine.list("/services").await?;
+        let Some(task) = tasks
+            .iter()
+            .find(|task| is_still_stopping(task, &services, survey, journal))
+        else {
+            return Ok(None);
+        };
+        Ok(Some(format!(
+            "Swarm has not stopped a task on host {}; check that host, and repeat the command",
+            survey.hostname(&task.node_id)
+        )))
     })
     .await
 }
 
-/// Returns the time since which the needed tasks run. They may fail before, because Swarm has no order of services.
+/// Returns whether the task may still run, although its service is no longer among Swarm's `services`. On a host that
+/// is down, only the tasks of the journal's services count.
+fn is_still_stopping(
+    task: &SwarmTask,
+    services: &[ObjectId],
+    survey: &SwarmSurvey,
+    journal: &SwitchJournal,
+) -> bool {
+    let is_service_removed =
+        !task.service_id.is_empty() && services.iter().all(|service| service.id != task.service_id);
+    if !task.may_run() || !is_service_removed {
+        return false;
+    }
+    let is_in_journal = journal
+        .services
+        .iter()
+        .any(|saved| saved.id == task.service_id);
+    survey.is_ready(&task.node_id) || (is_in_journal && survey.nodes.contains_key(&task.node_id))
+}
+
+/// Waits until the needed tasks of all services have been running for [`MONITOR_PERIOD`], and returns the time since
+/// which they run. Tasks may fail before that: Swarm has no dependencies between services, so all start at once.
 async fn monitor(
     daemon: &Daemon,
     starts: &[ServiceStart],
     timeout: Duration,
 ) -> Result<Instant, Error> {
-    let mut running_since: BTreeMap<String, Instant> = BTreeMap::new();
-    let mut ready_at = None;
-    wait(timeout.saturating_add(MONITOR), async || {
+    let mut monitor = StartMonitor::default();
+    wait(timeout.saturating_add(MONITOR_PERIOD), async || {
         let tasks = daemon.tasks(v1::ListTasksRequest::default()).await?;
-        let now = Instant::now();
-        for task in tasks.iter().filter(|task| is_running(task)) {
-            running_since.entry(task.id.clone()).or_insert(now);
-        }
-        let missing = starts
-            .iter()
-            .find_map(|one| one.shortfall(&tasks, |_| true));
-        if missing.is_some() {
-            ready_at = None;
-            return Ok(missing);
-        }
-        let since = *ready_at.get_or_insert(now);
-        let is_steady = |task: &Task| {
-            let started = running_since.get(&task.id);
-            started.is_some_and(|started| now - *started >= MONITOR)
-        };
-        let is_done = now - since >= MONITOR
-            && starts
-                .iter()
-                .all(|one| one.shortfall(&tasks, is_steady).is_none());
-        Ok((!is_done).then(|| "the tasks have not kept running".to_owned()))
+        Ok(monitor.observe(starts, &tasks, Instant::now()))
     })
     .await?;
-    Ok(ready_at.unwrap_or_else(Instant::now))
+    Ok(monitor.ready_since.unwrap_or_else(Instant::now))
+}
+
+/// What [`monitor`] remembers between its checks.
+#[derive(Debug, Default)]
+struct StartMonitor {
+    /// The time at which each task was first seen running, by its id.
+    running_since: BTreeMap<String, Instant>,
+    /// The time since which all services have had enough running tasks at every check.
+    ready_since: Option<Instant>,
+}
+
+impl StartMonitor {
+    /// Records the state of Muster's tasks. Returns the reason to keep waiting, or `None` if the services run steadily.
+    fn observe(&mut self, starts: &[ServiceStart], tasks: &[Task], now: Instant) -> Option<String> {
+        for task in tasks.iter().filter(|task| is_running(task)) {
+            self.running_since.entry(task.id.clone()).or_insert(now);
+        }
+        if let Some(shortfall) = starts
+            .iter()
+            .find_map(|start| start.shortfall(tasks, |_| true))
+        {
+            self.ready_since = None;
+            return Some(shortfall);
+        }
+        let ready_since = *self.ready_since.get_or_insert(now);
+        let is_steady = |task: &Task| {
+            let started = self.running_since.get(&task.id);
+            started.is_some_and(|started| now - *started >= MONITOR_PERIOD)
+        };
+        let has_enough_steady_tasks = starts
+            .iter()
+            .all(|start| start.shortfall(tasks, is_steady).is_none());
+        if now - ready_since >= MONITOR_PERIOD && has_enough_steady_tasks {
+            return None;
+        }
+        Some("the tasks have not kept running".to_owned())
+    }
 }

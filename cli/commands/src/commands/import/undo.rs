@@ -1,4 +1,8 @@
-//! Carries out `muster import switch --undo`: holds the services in Muster, and creates them in Swarm again.
+//! Carries out `muster import switch --undo`, which gives a group of services back to Swarm. A switch that fails calls
+//! it too.
+//!
+//! It holds the services in Muster, waits until their tasks have stopped, and creates them in Swarm from the journal.
+//! The journal is deleted only when Swarm runs them again, so an undo that was interrupted can be repeated.
 
 use std::time::Duration;
 
@@ -9,7 +13,7 @@ use tokio::time::Instant;
 use super::{
     Clusters, copy,
     engine::SwarmEngine,
-    journal::{SwitchJournal, stacks},
+    journal::{SavedService, SwitchJournal, stack_names},
     plan::{service::ImportedService, undo::UndoPlan},
     probes,
     survey::{SwarmSurvey, is_held},
@@ -32,8 +36,9 @@ pub(super) struct UndoRequest<'a> {
     pub(super) discards_changes: bool,
 }
 
-fn unchanged(why: &str) -> Error {
-    Error::Failed(format!("nothing was given back: {why}"))
+/// Returns the error of an undo that has stopped before it held any service.
+fn not_undone(reason: &str) -> Error {
+    Error::Failed(format!("nothing was given back: {reason}"))
 }
 
 pub(super) async fn run(
@@ -44,13 +49,12 @@ pub(super) async fn run(
     let Clusters { engine, daemon } = clusters;
     let mut survey = SwarmSurvey::take(clusters).await?;
     let Some(journal) = survey.journal(request.stack).cloned() else {
-        // A switch that was killed during its pull has no journal yet.
-        if !request.is_dry_run
-            && survey
-                .services
-                .iter()
-                .any(|one| one.spec.stack() == request.stack)
-        {
+        // A switch that was killed during its pull has no journal yet, but has left its probes.
+        let is_in_swarm = survey
+            .services
+            .iter()
+            .any(|service| service.spec.stack() == request.stack);
+        if is_in_swarm && !request.is_dry_run {
             probes::remove(daemon).await?;
         }
         return Err(Error::Failed(format!(
@@ -58,35 +62,37 @@ pub(super) async fn run(
             request.stack
         )));
     };
-    let mut plan = UndoPlan::new(&survey, &journal).map_err(|why| unchanged(&why))?;
+    let mut plan = UndoPlan::new(&survey, &journal).map_err(|reason| not_undone(&reason))?;
     for change in &plan.changes {
         out.line(format_args!("since the switch: {}", one_line(change)))?;
     }
     if !plan.changes.is_empty() && !request.discards_changes {
-        return Err(unchanged(
+        return Err(not_undone(
             "Swarm would run the specs, secrets and configs from before these changes on the \
              present data; add --discard-changes to accept that",
         ));
     }
-    let names = stacks(&journal.services);
+    let names = stack_names(&journal.services);
     if request.is_dry_run {
         return out.line(format_args!("Swarm can take {names} back"));
     }
-    let restored = restore_held(daemon, &survey, &journal, out).await;
-    if !restored.is_empty() {
+    let restored_names = restore_held(daemon, &survey, &journal, out).await;
+    if !restored_names.is_empty() {
         survey = SwarmSurvey::take(clusters).await?;
         plan = match UndoPlan::new(&survey, &journal) {
             Ok(plan) => plan,
-            Err(why) => {
+            Err(reason) => {
                 // A held service would block the deployments of its stack.
-                for own in restored
+                for service in restored_names
                     .iter()
-                    .filter_map(|name| survey.own_services.get(name))
+                    .filter_map(|name| survey.muster_services.get(name))
                 {
-                    let request = v1::RemoveServiceRequest { id: own.id.clone() };
+                    let request = v1::RemoveServiceRequest {
+                        id: service.id.clone(),
+                    };
                     daemon.control().remove_service(request).await?;
                 }
-                return Err(unchanged(&why));
+                return Err(not_undone(&reason));
             }
         };
     }
@@ -99,17 +105,17 @@ pub(super) async fn run(
     let began = Instant::now();
     out.note(format_args!("stopping {names} in Muster"));
     hold(daemon, &plan, &journal).await?;
-    switch::stopped(engine, &survey, &journal).await?;
+    switch::wait_for_swarm_tasks(engine, &survey, &journal).await?;
     out.note(format_args!("starting {names} in Swarm"));
     for (name, spec) in &plan.creations {
         if let Err(error) = engine.create("/services/create", spec).await {
-            // The switch has not removed it, or a killed command has created it.
+            // The service may exist, because the switch has not removed it, or a killed undo has created it.
             let path = format!("/services/{name}");
             engine.get::<ObjectId>(&path).await.map_err(|_| error)?;
         }
     }
     wait(request.timeout, async || {
-        late_service(engine, &journal).await
+        describe_missing_tasks(engine, &journal).await
     })
     .await?;
     engine.delete("configs", &journal.id).await?;
@@ -119,18 +125,22 @@ pub(super) async fn run(
     ))
 }
 
-/// Creates held services in place of missing ones, because they lead to their volumes. Returns their names.
+/// Creates a held service for each service of the journal that Muster lacks, and returns their names. The plan finds a
+/// volume only through the services that use it.
 async fn restore_held(
     daemon: &Daemon,
     survey: &SwarmSurvey,
     journal: &SwitchJournal,
     out: &mut Out,
 ) -> Vec<String> {
-    let mut missing = journal.services.clone();
     let mut names = Vec::new();
-    missing.retain(|saved| !survey.own_services.contains_key(saved.spec.name()));
-    for saved in missing {
-        let spec = ImportedService::from_journal(survey, saved).spec.held();
+    for saved in &journal.services {
+        if survey.muster_services.contains_key(saved.spec.name()) {
+            continue;
+        }
+        let spec = ImportedService::from_journal(survey, saved.clone())
+            .spec
+            .held();
         match copy::create(daemon, &spec).await {
             Ok(_) => names.push(spec.name),
             Err(error) => out.warn(&[format!(
@@ -142,7 +152,8 @@ async fn restore_held(
     names
 }
 
-/// Makes the next import copy Swarm's content again. A switch would combine Muster's with Swarm's specs otherwise.
+/// Clears the label that ties a secret or a config to its original, so the next import copies Swarm's content again.
+/// Otherwise, the next switch would combine Swarm's specs with the content that was changed in Muster.
 async fn forget_origin(daemon: &Daemon, kind: FileKind, name: &str) -> Result<(), Error> {
     let (mut file, _) = daemon.file(kind, name).await?;
     file.spec
@@ -163,43 +174,57 @@ async fn forget_origin(daemon: &Daemon, kind: FileKind, name: &str) -> Result<()
 async fn hold(daemon: &Daemon, plan: &UndoPlan, journal: &SwitchJournal) -> Result<(), Error> {
     for id in &plan.holds {
         retry::when_overtaken(async || {
-            let now = daemon.service(id).await?;
-            if !is_held(&now) {
-                let request = PreparedUpdate::request(&now, &now.spec.clone().held());
+            let service = daemon.service(id).await?;
+            if !is_held(&service) {
+                let request = PreparedUpdate::request(&service, &service.spec.clone().held());
                 daemon.control().update_service(request).await?;
             }
             Ok(())
         })
         .await?;
     }
-    probes::stopped(daemon, journal.stop_timeout(), |task| {
-        journal.has(&task.service_name)
+    probes::wait_until_stopped(daemon, journal.stop_timeout(), |task| {
+        journal.has_service(&task.service_name)
     })
     .await
 }
 
-/// Describes a service of which Swarm runs fewer tasks than before the switch.
-async fn late_service(
+/// Returns a message about a service of which Swarm runs fewer tasks than before the switch, if there is one.
+async fn describe_missing_tasks(
     engine: &SwarmEngine,
     journal: &SwitchJournal,
 ) -> Result<Option<String>, Error> {
     let services: Vec<SwarmService> = engine.list("/services?status=true").await?;
-    let late = journal.services.iter().find(|saved| {
-        let name = saved.spec.name();
-        let now = services.iter().find(|one| one.spec.name() == name);
-        !saved.is_complete()
-            && now.is_none_or(|now| {
-                let counts = &now.service_status;
-                let before = saved.activity.as_ref();
-                let needed = before.map_or(counts.desired_tasks, |before| before.running.len());
-                // A global service desires no tasks just after its creation, and fewer if nodes have left.
-                counts.running_tasks < needed.min(counts.desired_tasks.max(1))
-            })
-    });
-    Ok(late.map(|saved| {
-        format!(
-            "Swarm has the services again, but some tasks do not run; read `docker service ps {}`",
-            saved.spec.name()
-        )
-    }))
+    let Some(saved) = journal
+        .services
+        .iter()
+        .find(|saved| lacks_tasks(saved, &services))
+    else {
+        return Ok(None);
+    };
+    Ok(Some(format!(
+        "Swarm has the services again, but some tasks do not run; read `docker service ps {}`",
+        saved.spec.name()
+    )))
+}
+
+/// Returns whether the saved service is missing among Swarm's `services`, or runs fewer tasks than it should.
+fn lacks_tasks(saved: &SavedService, services: &[SwarmService]) -> bool {
+    if saved.is_complete() {
+        return false;
+    }
+    let Some(service) = services
+        .iter()
+        .find(|service| service.spec.name() == saved.spec.name())
+    else {
+        return true;
+    };
+    let counts = &service.service_status;
+    let running_before = match &saved.activity {
+        Some(activity) => activity.running.len(),
+        None => counts.desired_tasks,
+    };
+    // A global service desires no tasks just after its creation, and fewer than before if nodes have left.
+    let needed = running_before.min(counts.desired_tasks.max(1));
+    counts.running_tasks < needed
 }

@@ -1,4 +1,7 @@
-//! The plan of `muster import swarm`.
+//! The plan of `muster import swarm`: the objects to copy into Muster, and the report for the user.
+//!
+//! A service with an obstacle is reported, but not copied. A network that Muster has already stays as it is, and so
+//! does a secret or a config that one of Muster's running services uses.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +14,12 @@ use muster_types::{
 use super::{AnonymousVolumes, groups, report, service::SwarmFate};
 use crate::{
     commands::import::{
-        journal::{OWN_PREFIX, stacks},
+        journal::{IMPORT_PREFIX, stack_names},
         survey::{SwarmSurvey, is_held},
-        swarm::{SwarmFile, SwarmNetwork},
+        swarm::{SwarmFile, SwarmNetwork, SwarmNode},
     },
     format::text::one_line,
-    object::Service,
+    object::{Node, Service},
 };
 
 #[derive(Debug)]
@@ -26,7 +29,7 @@ pub(in crate::commands::import) struct CopyPlan<'a> {
     pub(in crate::commands::import) orphans: Vec<&'a Service>,
     pub(in crate::commands::import) networks: Vec<NetworkSpec>,
     pub(in crate::commands::import) files: Vec<&'a (FileKind, SwarmFile)>,
-    /// They are held.
+    /// The specs of the held services to create.
     pub(in crate::commands::import) services: Vec<ServiceSpec>,
     /// Number of services with an obstacle.
     pub(in crate::commands::import) blocked: usize,
@@ -41,33 +44,53 @@ impl<'a> CopyPlan<'a> {
         let mut services: Vec<_> = groups.iter().flatten().collect();
         services.retain(|service| service.fate != SwarmFate::Ignore);
         let specs: Vec<_> = services.iter().map(|service| &service.spec).collect();
-        let is_orphan = |own: &&Service| {
-            let name = &own.spec.name;
-            is_held(own)
-                && survey.service(name).is_none()
-                && !survey.journals.iter().any(|journal| journal.has(name))
-        };
-        let orphans: Vec<_> = survey.own_services.values().filter(is_orphan).collect();
+        let orphans: Vec<_> = survey
+            .muster_services
+            .values()
+            .filter(|service| is_orphan(survey, service))
+            .collect();
+
         let mut notes = notes(survey, &specs);
-        notes.extend(orphans.iter().map(|own| {
-            let name = &own.spec.name;
-            format!("Swarm no longer has service {name}, so the import removes its held copy")
-        }));
-        let of_groups = groups.iter().flat_map(|group| report(survey, group));
-        let notes = notes.iter().map(|note| format!("note: {}", one_line(note)));
-        let ready = services.iter().filter(|one| one.obstacles.is_empty());
-        let ready: Vec<_> = ready.map(|one| one.spec.clone().held()).collect();
-        let networks = overlay_networks(survey);
-        let networks = networks.filter(|network| !survey.own_networks.contains_key(&network.name));
+        for orphan in &orphans {
+            let name = &orphan.spec.name;
+            notes.insert(format!(
+                "Swarm no longer has service {name}, so the import removes its held copy"
+            ));
+        }
+        let mut lines: Vec<String> = groups
+            .iter()
+            .flat_map(|group| report(survey, group))
+            .collect();
+        lines.extend(notes.iter().map(|note| format!("note: {}", one_line(note))));
+
+        let held_specs: Vec<_> = services
+            .iter()
+            .filter(|service| service.obstacles.is_empty())
+            .map(|service| service.spec.clone().held())
+            .collect();
+        let missing_networks = overlay_networks(survey)
+            .filter(|network| !survey.muster_networks.contains_key(&network.name));
         Self {
-            report: of_groups.chain(notes).collect(),
+            report: lines,
             orphans,
-            networks: networks.map(network_spec).collect(),
+            networks: missing_networks.map(network_spec).collect(),
             files: missing_files(survey).collect(),
-            blocked: services.len() - ready.len(),
-            services: ready,
+            blocked: services.len() - held_specs.len(),
+            services: held_specs,
         }
     }
+}
+
+/// Returns whether a service of Muster is the held copy of one that Swarm no longer has. A service that a switch has
+/// removed from Swarm does not count.
+fn is_orphan(survey: &SwarmSurvey, service: &Service) -> bool {
+    let name = &service.spec.name;
+    is_held(service)
+        && survey.service(name).is_none()
+        && !survey
+            .journals
+            .iter()
+            .any(|journal| journal.has_service(name))
 }
 
 fn overlay_networks(survey: &SwarmSurvey) -> impl Iterator<Item = &SwarmNetwork> {
@@ -85,54 +108,78 @@ fn network_spec(network: &SwarmNetwork) -> NetworkSpec {
     }
 }
 
-/// Returns the secrets and configs that Muster lacks, or that Swarm has replaced since their import. One that
-/// runs in Muster keeps its content.
+/// Returns the secrets and configs that Muster lacks, or that Swarm has replaced since their import.
 pub(super) fn missing_files(survey: &SwarmSurvey) -> impl Iterator<Item = &(FileKind, SwarmFile)> {
-    survey.files.iter().filter(move |(kind, file)| {
-        let own = survey.own_files.get(&(*kind, file.spec.name.clone()));
-        let origin = own.map(|own| own.spec.labels.get(FILE_ORIGIN));
-        !file.spec.name.starts_with(OWN_PREFIX)
-            && file.spec.driver.is_none()
-            && origin.is_none_or(|id| id.is_some_and(|id| *id != file.id))
-            && survey.active_reader(*kind, &file.spec.name).is_none()
-    })
+    survey
+        .files
+        .iter()
+        .filter(move |(kind, file)| needs_copy(survey, *kind, file))
 }
 
-fn notes(survey: &SwarmSurvey, specs: &[&ServiceSpec]) -> BTreeSet<String> {
-    let mut notes = BTreeSet::new();
-    for journal in &survey.journals {
-        let names = stacks(&journal.services);
-        notes.insert(format!("the switch of {names} has begun or is complete"));
+fn needs_copy(survey: &SwarmSurvey, kind: FileKind, file: &SwarmFile) -> bool {
+    let name = &file.spec.name;
+    // The content of a secret with a driver comes from a plugin, and cannot be copied.
+    if name.starts_with(IMPORT_PREFIX) || file.spec.driver.is_some() {
+        return false;
     }
-    for (node, own) in survey.nodes.values() {
-        let host = &node.description.hostname;
-        let Some(own) = own else {
-            notes.insert(format!(
-                "host {host} is not a node of Muster; join it before a switch"
-            ));
-            continue;
-        };
-        let mut labels = node.spec.labels.iter();
-        if let Some((key, _)) =
-            labels.find(|(key, value)| own.labels.get(*key).is_some_and(|own| own != *value))
+    // A service that runs in Muster keeps the content that it has.
+    if survey.active_reader(kind, name).is_some() {
+        return false;
+    }
+    let Some(muster_file) = survey.muster_files.get(&(kind, name.clone())) else {
+        return true;
+    };
+    // One without the label was not imported, and is never overwritten.
+    let origin_id = muster_file.spec.labels.get(FILE_ORIGIN);
+    origin_id.is_some_and(|id| *id != file.id)
+}
+
+/// Returns the notes about the differences between Swarm's node and Muster's on one host.
+fn node_notes(swarm_node: &SwarmNode, muster_node: Option<&Node>) -> Vec<String> {
+    let host = &swarm_node.description.hostname;
+    let Some(muster_node) = muster_node else {
+        return vec![format!(
+            "host {host} is not a node of Muster; join it before a switch"
+        )];
+    };
+    let mut notes = Vec::new();
+    for (key, swarm_value) in &swarm_node.spec.labels {
+        if muster_node
+            .labels
+            .get(key)
+            .is_some_and(|muster_value| muster_value != swarm_value)
         {
-            notes.insert(format!(
+            notes.push(format!(
                 "label {key} of host {host} keeps its value in Muster; `muster node update` \
                  changes it"
             ));
-        }
-        let theirs = format!("{} {}", node.spec.availability, node.spec.role);
-        let ours = format!("{} {}", own.availability, own.role).to_lowercase();
-        if ours != theirs {
-            notes.insert(format!(
-                "host {host} is \"{theirs}\" in Swarm, and \"{ours}\" in Muster"
-            ));
+            break;
         }
     }
-    let mut unlimited = Vec::new();
+    let in_swarm = format!("{} {}", swarm_node.spec.availability, swarm_node.spec.role);
+    let in_muster = format!("{} {}", muster_node.availability, muster_node.role).to_lowercase();
+    if in_muster != in_swarm {
+        notes.push(format!(
+            "host {host} is \"{in_swarm}\" in Swarm, and \"{in_muster}\" in Muster"
+        ));
+    }
+    notes
+}
+
+/// Returns the notes that concern no single group. `specs` has the services to import.
+fn notes(survey: &SwarmSurvey, specs: &[&ServiceSpec]) -> BTreeSet<String> {
+    let mut notes = BTreeSet::new();
+    for journal in &survey.journals {
+        let names = stack_names(&journal.services);
+        notes.insert(format!("the switch of {names} has begun or is complete"));
+    }
+    for (swarm_node, muster_node) in survey.nodes.values() {
+        notes.extend(node_notes(swarm_node, muster_node.as_ref()));
+    }
+    let mut without_memory_limit = Vec::new();
     for spec in specs {
         if spec.task.resources.limits.memory_bytes == 0 {
-            unlimited.push(spec.name.as_str());
+            without_memory_limit.push(spec.name.as_str());
         }
         notes.insert(format!(
             "Swarm's credentials cannot be read; for private images, run \
@@ -140,16 +187,24 @@ fn notes(survey: &SwarmSurvey, specs: &[&ServiceSpec]) -> BTreeSet<String> {
             Registry::of_image(&spec.task.container.image)
         ));
     }
-    if survey.own_memory_limit_bytes > 0 && !unlimited.is_empty() {
+    if survey.muster_memory_limit_bytes > 0 && !without_memory_limit.is_empty() {
         notes.insert(format!(
             "the default memory limit of {} will apply to {}; `muster cluster update` changes it",
-            show::bytes(survey.own_memory_limit_bytes),
-            unlimited.join(", ")
+            show::bytes(survey.muster_memory_limit_bytes),
+            without_memory_limit.join(", ")
         ));
     }
-    let attached = survey.tasks.iter();
-    for task in attached.filter(|task| task.service_id.is_empty() && task.may_run()) {
-        for id in task.networks_attachments.iter().map(|one| &one.network.id) {
+    // Swarm has a task without a service for each plain container that is attached to one of its networks.
+    let attachments = survey
+        .tasks
+        .iter()
+        .filter(|task| task.service_id.is_empty() && task.may_run());
+    for task in attachments {
+        for id in task
+            .networks_attachments
+            .iter()
+            .map(|attachment| &attachment.network.id)
+        {
             notes.insert(format!(
                 "a container on host {} is attached to network {}; connect it with \
                  `muster network connect` after the switch",

@@ -33,7 +33,7 @@ fn read<T: DeserializeOwned>(json: Value) -> T {
     serde_json::from_value(json).expect("an object of Docker")
 }
 
-fn own_node(number: u32) -> Node {
+fn muster_node(number: u32) -> Node {
     let description = v1::NodeDescription {
         hostname: format!("host{number}"),
         engine: "docker".to_owned(),
@@ -78,7 +78,7 @@ fn add_own(survey: &mut SwarmSurvey, spec: ServiceSpec) {
         closed_ports: Vec::new(),
     };
     let name = service.spec.name.clone();
-    survey.own_services.insert(name, service);
+    survey.muster_services.insert(name, service);
 }
 
 fn spec(mode: Value, mounts: Value) -> Value {
@@ -113,7 +113,7 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
     let mut survey = SwarmSurvey {
         now: Duration::from_secs(61),
         services: vec![read(json!({"ID": "s1", "Spec": spec}))],
-        own_networks: [("back".to_owned(), NetworkSpec::new("back"))].into(),
+        muster_networks: [("back".to_owned(), NetworkSpec::new("back"))].into(),
         ..SwarmSurvey::default()
     };
     let network = json!({"Id": "net1", "Name": "back", "Driver": "overlay", "Labels": null});
@@ -127,8 +127,8 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
         let node = json!({"ID": id, "Spec": spec, "Description": description, "Status": status});
         survey
             .nodes
-            .insert(id, (read(node), Some(own_node(number))));
-        survey.own_nodes.push(own_node(number));
+            .insert(id, (read(node), Some(muster_node(number))));
+        survey.muster_nodes.push(muster_node(number));
     }
     for (index, (slot, host, state)) in tasks.iter().enumerate() {
         let id = format!("t{index}");
@@ -220,7 +220,7 @@ fn slots_start_on_their_hosts() {
         let plan = plan(&swarm(replicated(replicas, Value::Null), &tasks)).expect("a plan");
         let origin = plan.starts[0].spec.runs.origin().expect("an origin");
         let nodes: Vec<_> = origin.nodes.values().map(ToString::to_string).collect();
-        let expected: Vec<_> = hosts.into_iter().map(|host| own_node(host).id).collect();
+        let expected: Vec<_> = hosts.into_iter().map(|host| muster_node(host).id).collect();
         assert_eq!(nodes, expected, "{tasks:?}");
     }
 }
@@ -292,9 +292,9 @@ fn a_probe_has_no_data_and_the_spec_has_no_label_on_its_volume() {
     let plan = plan(&swarm(replicated(1, volume()), &[(1, 2, "running")])).expect("a plan");
     let probe = &plan.probes[0].spec;
     assert!(probe.task.container.mounts.is_empty() && probe.task.networks.is_empty());
-    assert_eq!(probe.task.placement.constraints[0].value, own_node(2).id);
+    assert_eq!(probe.task.placement.constraints[0].value, muster_node(2).id);
     muster_types::validate::service_spec(probe, 0).expect("a valid probe");
-    assert_eq!(plan.pins["data"], own_node(2).id);
+    assert_eq!(plan.pins["data"], muster_node(2).id);
     let mount = &plan.starts[0].spec.task.container.mounts[0];
     assert_eq!(
         mount.source,
@@ -355,7 +355,7 @@ fn the_undo_lists_what_has_changed() {
     ];
     for (edit, change) in rows {
         let mut survey = switched(swarm(replicated(1, volume()), &[(1, 2, "running")]));
-        let mut spec = survey.own_services["db"].spec.clone();
+        let mut spec = survey.muster_services["db"].spec.clone();
         let back = NetworkAttachment {
             network: "back".to_owned(),
             aliases: Vec::new(),
@@ -416,11 +416,11 @@ fn undo(survey: &SwarmSurvey) -> Result<UndoPlan, String> {
 fn only_a_switch_that_has_not_finished_is_resumed() {
     type Edit = fn(&mut SwarmSurvey);
     fn edit_spec(survey: &mut SwarmSurvey, edit: fn(ServiceSpec) -> ServiceSpec) {
-        let spec = survey.own_services["db"].spec.clone();
+        let spec = survey.muster_services["db"].spec.clone();
         add_own(survey, edit(spec));
     }
     let untouched: Edit = |_| {};
-    let removed: Edit = |survey| survey.own_services.clear();
+    let removed: Edit = |survey| survey.muster_services.clear();
     let held: Edit = |survey| edit_spec(survey, ServiceSpec::held);
     let scaled: Edit = |survey| {
         edit_spec(survey, |spec| ServiceSpec {
@@ -456,8 +456,8 @@ fn add_task(survey: &mut SwarmSurvey, slot: u32, host: u32) {
     let task = v1::Task {
         service_name: "db".to_owned(),
         slot: Some((&Slot::Number(slot)).into()),
-        node_id: Some(own_node(host).id),
-        spec: Some((&survey.own_services["db"].spec.task).into()),
+        node_id: Some(muster_node(host).id),
+        spec: Some((&survey.muster_services["db"].spec.task).into()),
         desired: v1::DesiredState::Running.into(),
         status: Some(v1::TaskStatus {
             state: v1::TaskState::Running.into(),
@@ -466,7 +466,7 @@ fn add_task(survey: &mut SwarmSurvey, slot: u32, host: u32) {
         }),
         ..Default::default()
     };
-    survey.own_tasks.push(task.try_into().expect("a task"));
+    survey.muster_tasks.push(task.try_into().expect("a task"));
 }
 
 #[test]
@@ -529,9 +529,9 @@ fn a_failed_switch_returns_to_swarms_hosts_and_a_repeated_undo_to_the_same() {
     assert_eq!(hosts(&survey), ["n3"]);
 
     survey.journals[0].undo_hosts = undo(&survey).expect("a plan").hosts;
-    let held = survey.own_services["db"].spec.clone().held();
+    let held = survey.muster_services["db"].spec.clone().held();
     add_own(&mut survey, held);
-    survey.own_tasks.clear();
+    survey.muster_tasks.clear();
     assert_eq!(hosts(&survey), ["n3"]);
 }
 
@@ -577,7 +577,7 @@ fn a_volume_that_cannot_be_pinned_is_known_before_the_switch() {
         (Storage::UnknownDevice, None),
     ] {
         let mut survey = swarm(replicated(1, volume()), &[(1, 2, "running")]);
-        survey.own_volumes.push(v1::Volume {
+        survey.muster_volumes.push(v1::Volume {
             name: "data".to_owned(),
             storage: storage.into(),
             ..Default::default()
@@ -647,7 +647,7 @@ fn a_task_that_starts_or_has_just_followed_a_failure_is_waited_for() {
     for (tasks, now, expected) in rows {
         let survey = swarm(replicated(1, Value::Null), tasks);
         assert_eq!(
-            super::service::unsettled(&survey.tasks, "s1", Duration::from_secs(now)),
+            super::service::unsettled_tasks(&survey.tasks, "s1", Duration::from_secs(now)),
             expected
         );
     }
