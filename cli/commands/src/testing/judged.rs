@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use muster_core::progress::{Down, ServiceJudge, ServiceView};
+use muster_core::services::progress::{Down, ServiceJudge, ServiceView};
 use muster_proto::v1;
 use muster_types::{
     id::{NodeId, ServiceId, TaskId},

@@ -64,8 +64,8 @@ impl VolumeHistory {
 
     pub fn write(&mut self, data: &mut VolumeData) -> Result<(), String> {
         let all = self.writes.entry(data.created_by).or_default();
-        *all = *all + 1;
-        data.writes = data.writes + 1;
+        *all += 1;
+        data.writes += 1;
         if *all == data.writes {
             return Ok(());
         }
