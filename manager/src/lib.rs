@@ -34,7 +34,7 @@ mod status;
 pub mod storage;
 mod streams;
 
-pub use api::control::volumes::stranded_volumes;
+pub use api::volumes::stranded_volumes;
 pub use ca::bootstrap::Bootstrap;
 pub use handle::{Config, Handle};
 pub use manager::{Manager, OpenError, RunError, Start};

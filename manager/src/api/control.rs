@@ -7,57 +7,23 @@
 //! [`muster_types::validate`] checks a spec, [`admission`] checks it where this host must be queried,
 //! [`muster_core::admission`] judges each change, and [`muster_core::apply`] has the final word.
 
-mod access;
-mod admission;
-mod backup;
-mod changes;
-mod closed_ports;
-mod cluster;
-mod draining;
-mod exposed_secrets;
-mod files;
-mod host_loss;
-mod images;
-mod jobs;
-mod listing;
-mod lock;
-pub(crate) mod lookup;
-mod networks;
-mod node_queries;
-mod nodes;
-
-mod overview;
-mod preview;
-mod problems;
-mod rebalance;
-mod registry_credentials;
-mod replica;
-mod request;
-mod routes;
-mod server;
-mod services;
-mod stacks;
-mod steering;
-mod trust;
-pub(crate) mod volumes;
-mod watch;
-
-use std::pin::Pin;
-
-use futures_util::Stream;
 use muster_core::command::RolloutControl;
 use muster_proto::v1::{self, control_server};
 use tonic::{Request, Response, Status};
 
-use crate::{api::logs, handle::Handle};
+use crate::{
+    api::{
+        RpcResult, Streamed,
+        common::{listing, lookup},
+        logs,
+    },
+    handle::Handle,
+};
 
 #[derive(Clone, Debug)]
 pub struct Control {
-    handle: Handle,
+    pub(super) handle: Handle,
 }
-
-type RpcResult<T> = Result<Response<T>, Status>;
-type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl control_server::Control for Control {

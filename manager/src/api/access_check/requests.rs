@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::objects::{RequestCheck, Verdict, found};
 use crate::{
-    api::{control::lookup, events::exec},
+    api::{common::lookup, events::exec},
     status,
 };
 

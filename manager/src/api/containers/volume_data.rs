@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use super::{Relay, explained};
 use crate::{
-    api::control::lookup,
+    api::common::lookup,
     handle::Handle,
     platform::connect::{self, Connect, LONG_PING_MAX},
     raft::Peer,

@@ -34,7 +34,7 @@ impl Membership {
         if !force {
             self.handle
                 .replica
-                .read(|state| crate::api::control::volumes::check_departure(state, id))?;
+                .read(|state| crate::api::volumes::check_departure(state, id))?;
         }
         if node.raft_id.is_some() {
             self.demote(&node, force).await?;

@@ -1,0 +1,121 @@
+//! Changes to the cluster's settings.
+
+mod backup;
+mod lock;
+mod rebalance;
+mod trust;
+
+use muster_core::{command::Command, state::State};
+use muster_proto::v1;
+use muster_types::{cluster::ClusterSpec, validate, version::Version};
+use tonic::Status;
+
+use crate::{
+    api::{
+        common::request::{Repetition, RequestContext},
+        control::Control,
+        networks,
+    },
+    replica::current_call,
+    status,
+};
+
+impl Control {
+    pub(super) async fn change_cluster(
+        &self,
+        context: RequestContext,
+        request: v1::UpdateClusterRequest,
+    ) -> Result<v1::UpdateClusterResponse, Status> {
+        let names_required = |spec: &v1::ClusterSpec| spec.required.is_some();
+        let keeps_required = !request.spec.as_ref().is_some_and(names_required);
+        let written = request
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.as_written.as_ref());
+        let keeps_as_written = written.is_none();
+        let no_new_privileges = request
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.no_new_privileges);
+        let wire = request.spec.ok_or_else(|| {
+            Status::invalid_argument("the request has no settings; send them all")
+        })?;
+        let names_keep_for = wire.keep_for_ms.is_some();
+        let must_survive = wire.must_survive_host_loss;
+        let are_backups_optional = wire.are_backups_optional;
+        let mut spec = ClusterSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
+        validate::cluster_spec(&spec).map_err(|error| status::malformed(&error))?;
+        self.up_to_date().await?;
+        let pool = spec.address_pool;
+        let hosts = self.handle.sessions.networking();
+        let check = |state: &State| {
+            let known = state
+                .cluster()
+                .map(|cluster| cluster.spec.address_pool.range);
+            // The present range may contain addresses of hosts, because networks avoid them one by one.
+            if known != Some(pool.range) {
+                networks::check_pool(state, &hosts, pool)?;
+            }
+            Ok(state
+                .cluster()
+                .map(|cluster| cluster.spec.clone())
+                .unwrap_or_default())
+        };
+        let version = match self.inspect(context.first(), check)? {
+            Repetition::Done(version) => version,
+            Repetition::New(current) => {
+                if keeps_required {
+                    spec.required.clone_from(&current.required);
+                }
+                if !names_keep_for {
+                    spec.keep_for = current.keep_for;
+                }
+                if keeps_as_written {
+                    spec.as_written.clone_from(&current.as_written);
+                }
+                spec.no_new_privileges = no_new_privileges.unwrap_or(current.no_new_privileges);
+                spec.must_survive_host_loss =
+                    must_survive.unwrap_or(current.must_survive_host_loss);
+                spec.are_backups_optional =
+                    are_backups_optional.unwrap_or(current.are_backups_optional);
+                current_call::describe(changed_settings(&current, &spec));
+                let version = Version(request.version);
+                self.propose(
+                    context.first(),
+                    Command::UpdateCluster {
+                        version,
+                        spec: Box::new(spec),
+                    },
+                )
+                .await?
+            }
+        };
+        Ok(v1::UpdateClusterResponse { version: version.0 })
+    }
+}
+
+fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
+    macro_rules! changed {
+        ($($field:ident),*) => {{
+            // A new setting does not compile until it is named here.
+            let ClusterSpec { $($field,)* as_written: _ } = after;
+            [$((before.$field != *$field).then_some(stringify!($field)),)*]
+        }};
+    }
+    let names = changed!(
+        task_history_limit,
+        heartbeat,
+        lease,
+        keep_for,
+        default_memory_limit_bytes,
+        default_pids_limit,
+        certificate_validity,
+        auto_rebalance,
+        address_pool,
+        required,
+        must_survive_host_loss,
+        are_backups_optional,
+        no_new_privileges
+    );
+    names.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,148 @@
+//! Completes and checks a service of a deployment with what its image declares.
+//!
+//! Docker Compose passes the data in an image's volumes on from one container of a service to the next, and many
+//! projects rely on that. So `muster up` starts no image whose volumes are unknown.
+
+mod image_volumes;
+
+use muster_proto::v1::{ImageDeclarations, volume_request::Request};
+use muster_types::{
+    container::ContainerSpec, health::HealthPolicy, registry::RegistryCredentials,
+    service::ServiceSpec,
+};
+use tonic::Status;
+
+use crate::api::{common::admission::DeploymentNeeds, control::Control};
+
+impl Control {
+    /// Mounts a volume at each declared directory that has no mount. Returns a warning.
+    pub(super) async fn follow_image(
+        &self,
+        spec: &mut ServiceSpec,
+        before: Option<&ServiceSpec>,
+        credentials: &[RegistryCredentials],
+        needs: DeploymentNeeds,
+    ) -> Result<Option<String>, Status> {
+        let container = &spec.task.container;
+        let needs_check = needs.health_check
+            && container.health == HealthPolicy::FromImage
+            && container.checks.ready.is_none();
+        let image = &container.image;
+        let is_pinned = container.pin.is_some();
+        let with_same_image = before.filter(|before| {
+            let old = &before.task.container;
+            (&old.image, &old.pin) == (image, &container.pin)
+        });
+        // A warning is worth a query only if the image has just been resolved.
+        if !(spec.task.is_lenient || needs_check && is_pinned && with_same_image.is_none()) {
+            return Ok(None);
+        }
+        let was_inspected = with_same_image.is_some_and(|before| before.task.is_lenient);
+        let (declared, warning) = match self.declarations(container, credentials).await {
+            Ok(declared) => (declared, None),
+            Err(_) if was_inspected || !spec.task.is_lenient => (None, None),
+            Err(why) => {
+                let problem = format!(
+                    "image {image} cannot be read ({why}), and no node reports it; check its name and \
+                     `muster registry ls`, or pull or load it on a node"
+                );
+                if needs.image {
+                    return Err(Status::failed_precondition(problem));
+                }
+                // An image that could not be resolved has a warning already.
+                (None, is_pinned.then_some(problem))
+            }
+        };
+        let lacks_check = needs_check && declared.as_ref().is_some_and(|one| !one.has_health_check);
+        let problem = lacks_check.then(|| {
+            format!(
+                "another service depends on it with service_healthy, but neither the file nor image {image} has a \
+                 health check; add a healthcheck, or use service_started"
+            )
+        });
+        match problem {
+            // `stack deploy` has always accepted it.
+            _ if !spec.task.is_lenient => {
+                Ok(problem.map(|problem| format!("service {}: {problem}", spec.name)))
+            }
+            Some(problem) => Err(Status::failed_precondition(problem)),
+            None => {
+                keep_volumes(spec, before, declared);
+                Ok(warning)
+            }
+        }
+    }
+
+    /// Queries this host and the image's registry, and then all nodes.
+    pub(super) async fn declarations(
+        &self,
+        container: &ContainerSpec,
+        credentials: &[RegistryCredentials],
+    ) -> Result<Option<ImageDeclarations>, String> {
+        let host = &self.handle.config.preflight;
+        let mut found = host
+            .image_declarations(container, credentials.first())
+            .await;
+        for other in credentials.iter().skip(1) {
+            if found.is_err() {
+                found = host.image_declarations(container, Some(other)).await;
+            }
+        }
+        let Err(why) = found else { return found };
+        self.declarations_on_nodes(container)
+            .await
+            .map(Some)
+            .ok_or(why)
+    }
+
+    pub(super) async fn declarations_on_nodes(
+        &self,
+        container: &ContainerSpec,
+    ) -> Option<ImageDeclarations> {
+        // The rest of the spec can have passwords.
+        let only_image = ContainerSpec {
+            pin: container.pin.clone(),
+            ..ContainerSpec::new(&container.image)
+        };
+        let responses = self
+            .query_nodes(&Request::InspectImage(Box::new((&only_image).into())))
+            .await;
+        let held = responses
+            .into_iter()
+            .filter_map(|(_, response)| response.ok()?.image);
+        // Without a pin, the nodes may have different images.
+        held.reduce(|mut all, one| {
+            all.volumes.extend(one.volumes);
+            all.has_health_check &= one.has_health_check;
+            all
+        })
+    }
+}
+
+/// A volume of the earlier spec goes only if the pinned image is known to lack it.
+fn keep_volumes(
+    spec: &mut ServiceSpec,
+    before: Option<&ServiceSpec>,
+    declared: Option<ImageDeclarations>,
+) {
+    let mounts = before
+        .iter()
+        .flat_map(|before| &before.task.container.mounts);
+    let kept: Vec<_> = mounts.filter(|mount| spec.keeps(mount)).collect();
+    let is_certain = declared.is_some() && spec.task.container.pin.is_some();
+    let mut targets = declared.unwrap_or_default().volumes;
+    if !is_certain {
+        targets.extend(kept.iter().map(|mount| mount.target.clone()));
+    }
+    targets.sort();
+    for target in targets
+        .iter()
+        .filter(|target| target.starts_with('/') && *target != "/")
+    {
+        if !spec.task.container.has_target(target) {
+            let known = kept.iter().find(|mount| mount.is_at(target));
+            let mount = known.map_or_else(|| spec.kept_volume(target), |mount| (*mount).clone());
+            spec.task.container.mounts.push(mount);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The server of the Control service, with the limits of its messages.
+
+use muster_proto::v1::{
+    control_server::ControlServer, routes_server::RoutesServer, stacks_server::StacksServer,
+    volumes_server::VolumesServer,
+};
+use muster_types::stack;
+
+use crate::{
+    api::{control::Control, forward::PassedOn},
+    handle::Handle,
+};
+
+/// Maximum size of a request. A spec is far smaller; see
+/// [`muster_types::validate::SPEC_BYTES_MAX`].
+const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a response. All tasks of a large cluster fit in it.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+impl Handle {
+    /// Returns the service for the users of this host, to be served on the local socket.
+    #[must_use]
+    pub fn control(&self) -> ControlServer<Control> {
+        ControlServer::new(Control {
+            handle: self.clone(),
+        })
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    }
+}
+
+impl Handle {
+    /// Returns the service for stacks.
+    #[must_use]
+    pub fn stacks(&self) -> StacksServer<Control> {
+        StacksServer::new(Control {
+            handle: self.clone(),
+        })
+        .max_decoding_message_size(stack::REQUEST_BYTES_MAX)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns the service for routes and certificates.
+    #[must_use]
+    pub fn routes(&self) -> RoutesServer<Control> {
+        RoutesServer::new(Control {
+            handle: self.clone(),
+        })
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns the service for volumes.
+    #[must_use]
+    pub fn volumes(&self) -> VolumesServer<Control> {
+        VolumesServer::new(Control {
+            handle: self.clone(),
+        })
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    }
+}
+
+impl PassedOn for StacksServer<Control> {
+    const REQUEST_BYTES_MAX: usize = stack::REQUEST_BYTES_MAX;
+}
+
+impl PassedOn for VolumesServer<Control> {
+    const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+}
+
+impl PassedOn for ControlServer<Control> {
+    const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+}
+
+impl PassedOn for RoutesServer<Control> {
+    const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+}

@@ -1,0 +1,368 @@
+//! The service for stacks. A deployment is admitted, planned, and begun with one command. The leader's
+//! loop does the rest.
+
+mod admission;
+mod contents;
+
+mod project;
+pub(super) mod show;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use muster_core::{
+    admission::{admit, change::Change, check_stack, emptied_variables},
+    cluster::{host_loss, liveness::ClusterView},
+    command::{BeginDeployment, Command, ReleaseSource, StackCommand},
+    rejection::Rejection,
+    stacks,
+    stacks::{Conflict, RollbackRequest, StackPlan, release, release::DeployRequest},
+    state::State,
+};
+use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
+use muster_types::{id::RequestId, stacks::Stack, version::Version};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    api::{
+        RpcResult, Streamed,
+        common::{
+            changes,
+            request::{Repetition, RequestContext},
+        },
+        control::Control,
+        host_loss::LossAdmission,
+        watch::Watch,
+    },
+    leader::ids::RandomIds,
+    raft::proposer,
+    raft_types,
+    replica::current_call,
+    status,
+};
+
+/// Size of the parts of a release in one command. The rest of the command is far smaller.
+const UPLOAD_BYTES_MAX: usize = proposer::COMMAND_BYTES_MAX - (8 << 10);
+
+/// What a request deploys, after admission.
+#[derive(Debug)]
+enum DeployTarget {
+    Spec(Box<DeployRequest>),
+    Rollback(RollbackRequest),
+}
+
+impl DeployTarget {
+    fn may_have_writers(&self) -> bool {
+        match self {
+            Self::Spec(request) => {
+                let mut specs = request.services.iter().map(|service| &service.spec);
+                specs.any(|spec| !spec.written_data().is_empty())
+            }
+            Self::Rollback(_) => true,
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Stacks for Control {
+    async fn plan_stack(
+        &self,
+        request: Request<v1::DeployStackRequest>,
+    ) -> RpcResult<v1::StackPlan> {
+        self.up_to_date().await?;
+        let (plan, warnings, _) = self.planned(request.into_inner(), true).await?;
+        let show = |state: &State| show::plan(state, &plan, warnings);
+        Ok(Response::new(self.handle.replica.read(show)))
+    }
+
+    async fn deploy_stack(
+        &self,
+        request: Request<v1::DeployStackRequest>,
+    ) -> RpcResult<v1::DeployStackResponse> {
+        let context = self.context(&request)?;
+        let request = request.into_inner();
+        let stack = request.stack.clone();
+        let is_rollback = matches!(request.target, Some(Target::RollbackTo(_)));
+        self.up_to_date().await?;
+        let deployment = |state: &State| state.stack(&stack).map(|row| row.deployment.id);
+        let check = |state: &State| match state.stack(&stack) {
+            Some(row) if row.is_active() && !is_rollback => {
+                Err(status::rejected(&Rejection::StackDeploying(stack.clone())))
+            }
+            Some(_) | None => Ok(deployment(state)),
+        };
+        let (plan, version) = match self.inspect(context.first(), check)? {
+            Repetition::Done(version) => (None, Some(version)),
+            Repetition::New(before) => {
+                let planned = self.planned(request, false).await;
+                // The error may be about objects that another deployment has changed only in part.
+                if planned.is_err()
+                    && !is_rollback
+                    && self.handle.replica.read(deployment) != before
+                {
+                    return Err(status::rejected(&Rejection::StackChanged(stack)));
+                }
+                let (mut plan, warnings, admission) = planned?;
+                let version = match plan.begin.take() {
+                    Some(begin) => Some(
+                        crate::api::host_loss::commit(admission, self.begin(context, begin))
+                            .await?,
+                    ),
+                    None => None,
+                };
+                let show = |state: &State| show::plan(state, &plan, warnings);
+                (Some(self.handle.replica.read(show)), version)
+            }
+        };
+        let revision = self.handle.replica.read(|state| {
+            let mut newest_first = state.stack(&stack)?.revisions.iter().rev();
+            let revision =
+                newest_first.find(|one| version.is_none_or(|version| one.version == version));
+            revision.map(|revision| revision.number)
+        });
+        Ok(Response::new(v1::DeployStackResponse {
+            plan,
+            revision: revision.ok_or_else(|| status::rejected(&Rejection::StackChanged(stack)))?,
+            unchanged: version.is_none(),
+        }))
+    }
+
+    async fn list_stacks(
+        &self,
+        request: Request<v1::ListStacksRequest>,
+    ) -> RpcResult<v1::ListStacksResponse> {
+        self.up_to_date().await?;
+        let name = request.into_inner().stack;
+        let stacks = self.handle.replica.read(|state| {
+            if name.is_empty() {
+                state
+                    .stacks()
+                    .map(|stack| show::stack(state, stack, 1))
+                    .collect()
+            } else {
+                state
+                    .stack(&name)
+                    .map(|stack| show::stack(state, stack, usize::MAX))
+                    .into_iter()
+                    .collect::<Vec<_>>()
+            }
+        });
+        Ok(Response::new(v1::ListStacksResponse { stacks }))
+    }
+
+    type WatchStackStream = Streamed<v1::WatchStackResponse>;
+
+    async fn watch_stack(
+        &self,
+        request: Request<v1::WatchStackRequest>,
+    ) -> RpcResult<Self::WatchStackStream> {
+        self.up_to_date().await?;
+        let v1::WatchStackRequest {
+            stack,
+            mut revision,
+        } = request.into_inner();
+        if revision == 0 {
+            let latest = |state: &State| Some(state.stack(&stack).and_then(Stack::latest)?.number);
+            revision = self.handle.replica.read(latest).unwrap_or_default();
+        }
+        let place = self.handle.streams.admit()?;
+        Ok(Response::new(Watch::stream(
+            &self.handle,
+            place,
+            |touched| touched.stacks || !touched.services.is_empty(),
+            show::is_finished,
+            Box::new(move |state, _, down, _| Some(show::progress(state, down, &stack, revision))),
+        )))
+    }
+
+    async fn find_project(
+        &self,
+        request: Request<v1::FindProjectRequest>,
+    ) -> RpcResult<v1::FindProjectResponse> {
+        let request = request.into_inner();
+        admission::check_name(&request.stack)?;
+        project::check_size(&request)?;
+        self.up_to_date().await?;
+        Ok(Response::new(self.project(request).await))
+    }
+
+    async fn forget_stack(
+        &self,
+        request: Request<v1::ForgetStackRequest>,
+    ) -> RpcResult<v1::ForgetStackResponse> {
+        let context = self.context(&request)?;
+        let stack = request.into_inner().stack;
+        self.up_to_date().await?;
+        let exists = |state: &State| Ok(state.stack(&stack).is_some());
+        let existed = match self.inspect(context.first(), exists)? {
+            Repetition::Done(_) => true,
+            Repetition::New(false) => false,
+            Repetition::New(true) => {
+                self.propose(
+                    context.first(),
+                    Command::Stack(StackCommand::Forget { stack }),
+                )
+                .await?;
+                true
+            }
+        };
+        Ok(Response::new(v1::ForgetStackResponse { existed }))
+    }
+}
+
+impl Control {
+    /// Returns the plan with the warnings of the admission.
+    async fn planned(
+        &self,
+        request: v1::DeployStackRequest,
+        is_dry_run: bool,
+    ) -> Result<(StackPlan, Vec<String>, LossAdmission<'_>), Status> {
+        let v1::DeployStackRequest {
+            stack,
+            target,
+            restore_secrets,
+        } = request;
+        admission::check_name(&stack)?;
+        let mut remarks = changes::Remarks::default();
+        let (basis, known_services) = self.handle.replica.read(|state| {
+            (
+                state.applied().index,
+                release::known_services(state, &stack),
+            )
+        });
+        let unset_variables = unset_variables(target.as_ref());
+        let goal = match target {
+            None => {
+                return Err(Status::invalid_argument(
+                    "the request has neither a spec nor a revision; send one",
+                ));
+            }
+            Some(Target::RollbackTo(number)) => DeployTarget::Rollback(RollbackRequest {
+                stack: stack.clone(),
+                revision: Some(number).filter(|number| *number != 0),
+                restores_secrets: restore_secrets,
+            }),
+            Some(Target::Spec(spec)) => DeployTarget::Spec(Box::new(
+                self.admit_stack(&stack, spec, is_dry_run, &mut remarks)
+                    .await?,
+            )),
+        };
+        let admission = match goal {
+            DeployTarget::Spec(_) => self.await_loss_check().await?.filter(|_| !is_dry_run),
+            DeployTarget::Rollback(_) => None,
+        };
+        let admission = match admission {
+            None if goal.may_have_writers() && !is_dry_run => self.await_turn().await?,
+            admission => admission,
+        };
+        let state = self.handle.replica.read(State::clone);
+        if matches!(goal, DeployTarget::Spec(_))
+            && release::has_newer_file(&state, &stack, Version(basis))
+        {
+            return Err(status::rejected(&Rejection::StackChanged(stack)));
+        }
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
+        let mut ids = RandomIds(Arc::clone(&self.handle.platform.random));
+        let voters = self.voters();
+        let planning = tokio::task::spawn_blocking(move || {
+            let view = ClusterView {
+                state: &state,
+                liveness: &liveness,
+                now,
+            };
+            let planned = match &goal {
+                DeployTarget::Spec(request) => stacks::plan_deploy(view, request, &mut ids),
+                DeployTarget::Rollback(request) => stacks::plan_rollback(view, request, &mut ids),
+            };
+            let planned = planned.map_err(|conflicts| rejected(&state, &stack, &goal, &conflicts));
+            let result = planned.as_ref().ok().and_then(|plan| plan.result.as_ref());
+            let is_partial = planned.as_ref().is_ok_and(|plan| plan.tasks.is_partial);
+            let of_losses = result.map(|after| match &goal {
+                DeployTarget::Spec(_) => host_loss::admit(view, after, is_partial, voters),
+                DeployTarget::Rollback(_) => Ok(host_loss::warnings(view, after, voters)),
+            });
+            (state, planned, of_losses)
+        });
+        let (state, planned, of_losses) = planning
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let mut plan = planned?;
+        remarks
+            .losses
+            .extend(self.losses_in_containers(&plan.change).await);
+        let emptied = emptied_variables::losses(&plan.change, &unset_variables);
+        remarks.losses.extend(emptied);
+        if let Some(after) = &plan.result {
+            let exposures = self.exposure_losses(&state, after, &plan.change);
+            remarks.losses.extend(exposures);
+        }
+        let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
+        if let Some(admitted) = of_losses {
+            warnings.extend(admitted.map_err(|errors| changes::unsurvivable(&errors))?);
+        }
+        if let Some(begin) = &mut plan.begin {
+            // The admission has chosen the pins of images and of new content from this earlier state.
+            begin.known_services = Some(known_services);
+            begin.basis = Version(basis);
+            if !begin.schedule.networks.is_empty() {
+                warnings.extend(self.handle.replica.read(crate::api::networks::warnings));
+            }
+        }
+        Ok((plan, warnings, admission))
+    }
+
+    /// Proposes the command, after those parts of its release that do not fit into it.
+    async fn begin(
+        &self,
+        context: RequestContext,
+        mut begin: BeginDeployment,
+    ) -> Result<Version, Status> {
+        begin.author = current_call::author();
+        let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
+        if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {
+            let id = RequestId::from_bits(self.handle.platform.random.wide_bits());
+            *upload = Some((id, parts.len()));
+            let mut rest = std::mem::take(parts).into_iter().peekable();
+            while let Some(first) = rest.next() {
+                let mut bytes = raft_types::encoded_len(&first);
+                let mut parts = vec![first];
+                parts.extend(std::iter::from_fn(|| {
+                    rest.next_if(|part| {
+                        bytes += raft_types::encoded_len(part);
+                        bytes <= UPLOAD_BYTES_MAX
+                    })
+                }));
+                let command = Command::Stack(StackCommand::Upload { upload: id, parts });
+                let outcome = self.handle.replica.propose(command).await;
+                status::accepted(outcome.map_err(|error| status::unproposed(&error))?)?;
+            }
+        }
+        let command = Command::Stack(StackCommand::Begin(Box::new(begin)));
+        let begun = self.propose(context.first(), command).await;
+        self.handle.deployments.notify_one();
+        begun
+    }
+}
+
+/// Lists what the admission would deny beside the conflicts, so one correction of the file is enough.
+fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Conflict]) -> Status {
+    if let Err(denials) = check_stack(state, stack) {
+        return changes::denied(true, &denials);
+    }
+    let mut reasons: Vec<_> = conflicts.iter().map(ToString::to_string).collect();
+    if let DeployTarget::Spec(request) = goal {
+        for spec in request.services.iter().map(|service| &service.spec) {
+            let before = state.service_named(&spec.name).map(|service| &service.spec);
+            let denials = admit(state, &Change::of_service(before, spec), None).err();
+            reasons.extend(denials.iter().flatten().map(ToString::to_string));
+        }
+    }
+    Status::failed_precondition(changes::nothing_changed(&reasons))
+}
+
+fn unset_variables(target: Option<&Target>) -> BTreeSet<String> {
+    match target {
+        Some(Target::Spec(spec)) => spec.unset_variables.iter().cloned().collect(),
+        Some(Target::RollbackTo(_)) | None => BTreeSet::new(),
+    }
+}

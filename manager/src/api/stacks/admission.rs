@@ -1,0 +1,442 @@
+//! Validates the spec of a stack, and admits its services as single ones are admitted.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use muster_core::{
+    admission::{check_stack, privileges},
+    images,
+    stacks::release::DeployRequest,
+    state::State,
+};
+use muster_proto::v1::{self, stack_spec::ResolveImages};
+use muster_types::{
+    cluster_image::ImageVariant,
+    endpoint::Protocol,
+    id::ServiceId,
+    network::NetworkSpec,
+    parse::QuotedInput,
+    pin::{self, Resolution, ResolveError},
+    project,
+    registry::{CredentialsError, RegistryCredentials},
+    runs::UnsetRolloutKeys,
+    service::{Mode, STACK_LABEL, ServiceSpec},
+    stack::{self, OnFailure, ReleaseService, SERVICES_MAX},
+    task::TaskSpec,
+    validate,
+};
+use tokio::sync::{Mutex, OnceCell};
+use tonic::Status;
+
+use crate::{
+    api::{
+        common::{
+            admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
+            changes::{self, Remarks},
+        },
+        control::Control,
+    },
+    platform::preflight::Preflight,
+    status,
+};
+
+/// Number of services that are admitted at a time. Each may wait for a registry.
+const CONCURRENT_MAX: usize = 16;
+
+pub(super) fn check_name(name: &str) -> Result<(), Status> {
+    if stack::is_valid_name(name) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "a stack cannot be called {}; use letters, digits, - and _, with a letter or digit at the start",
+        QuotedInput(name)
+    )))
+}
+
+pub(super) fn invalid(problem: &str) -> Status {
+    Status::invalid_argument(format!("nothing was changed: {problem}"))
+}
+
+/// Adds the object to an error about it.
+pub(super) fn about(object: &str, error: &Status) -> Status {
+    Status::new(
+        error.code(),
+        format!("nothing was changed: {object}: {}", error.message()),
+    )
+}
+
+fn check_unique<'a>(
+    what: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> Result<BTreeSet<&'a str>, Status> {
+    let mut unique = BTreeSet::new();
+    for name in names {
+        if !unique.insert(name) {
+            return Err(invalid(&format!(
+                "the stack has two {what}s named {name}; rename one"
+            )));
+        }
+    }
+    Ok(unique)
+}
+
+impl Control {
+    pub(super) async fn admit_stack(
+        &self,
+        stack: &str,
+        spec: v1::StackSpec,
+        is_dry_run: bool,
+        remarks: &mut Remarks,
+    ) -> Result<DeployRequest, Status> {
+        // Swarm has the ports of a held stack, which would be the first error otherwise.
+        let checked = self.handle.replica.read(|state| check_stack(state, stack));
+        checked.map_err(|denials| changes::denied(true, &denials))?;
+        let resolve = match spec.resolve_images() {
+            ResolveImages::Changed => ResolvePolicy::IfChanged,
+            ResolveImages::Always => ResolvePolicy::Always,
+            ResolveImages::Never => ResolvePolicy::Never,
+        };
+        let mut request = DeployRequest {
+            stack: stack.to_owned(),
+            on_failure: if spec.pause_on_failure {
+                OnFailure::Pause
+            } else {
+                OnFailure::Rollback
+            },
+            prunes: spec.prune,
+            ..DeployRequest::default()
+        };
+        let services = read_services(stack, spec.services)?;
+        self.handle
+            .replica
+            .read(|state| check_command(state, stack, &services))?;
+        for mut network in spec.networks {
+            network
+                .labels
+                .insert(STACK_LABEL.to_owned(), stack.to_owned());
+            let network =
+                NetworkSpec::try_from(network).map_err(|error| status::malformed(&error))?;
+            validate::network_spec(&network).map_err(|error| status::malformed(&error))?;
+            request.networks.push(network);
+        }
+        let is_project = services.iter().any(|(one, _)| one.spec.is_of_project());
+        for file in spec.files {
+            if let (Some(named), Some(content)) = (&file.spec, &file.content) {
+                super::super::routes::check_content(
+                    services.iter().map(|(service, _)| &service.spec),
+                    (super::super::files::kind(named.kind)?, &named.name),
+                    &content.bytes,
+                )?;
+            }
+            self.admit_file(file, is_project, &mut request, remarks)?;
+        }
+        self.handle.replica.read(|state| {
+            let is_uploaded = |key: (muster_types::file::FileKind, &str)| {
+                request.files.iter().any(|file| file.key() == key)
+            };
+            services.iter().try_for_each(|(service, _)| {
+                self.check_route_files(state, &service.spec, is_uploaded)
+            })
+        })?;
+        let preflight = SharedResolutions {
+            host: Arc::clone(&self.handle.config.preflight),
+            known: Mutex::default(),
+        };
+        let admissions: Vec<_> = services
+            .into_iter()
+            .map(|(service, options)| {
+                let options = ServiceOptions {
+                    is_project,
+                    ..options
+                };
+                self.admit_service(service, options, resolve, &preflight, is_dry_run)
+            })
+            .collect();
+        let admitted: Vec<_> = stream::iter(admissions)
+            .buffered(CONCURRENT_MAX)
+            .try_collect()
+            .await?;
+        let mut reported = BTreeSet::new();
+        for (service, of_service) in admitted {
+            request.services.push(service);
+            remarks.warnings.extend(
+                of_service
+                    .into_iter()
+                    .filter(|warning| reported.insert(warning.clone())),
+            );
+        }
+        Ok(request)
+    }
+
+    async fn admit_service(
+        &self,
+        mut service: ReleaseService,
+        options: ServiceOptions,
+        resolve: ResolvePolicy,
+        preflight: &dyn Preflight,
+        is_dry_run: bool,
+    ) -> Result<(ReleaseService, Vec<String>), Status> {
+        let name = service.spec.name.clone();
+        let built = options.built.filter(|_| is_dry_run);
+        let resolve = if options.resolves_image {
+            ResolvePolicy::Always
+        } else {
+            resolve
+        };
+        let resolve = built.as_ref().map_or(resolve, |_| ResolvePolicy::Never);
+        let current = self
+            .handle
+            .replica
+            .read(|state| state.service_named(&name).cloned());
+        if let Some(current) = &current {
+            let image = &service.spec.task.container.image;
+            let replica = &self.handle.replica;
+            let is_pushed = replica.read(|state| images::named(state, image).is_some());
+            let keeps_digest = resolve != ResolvePolicy::Always && !is_pushed && built.is_none();
+            service
+                .spec
+                .keep_swarm_defaults(&current.spec, options.unset);
+            if service.spec.follow_import(&current.spec, keeps_digest) {
+                service.keeps_scale = false;
+            }
+        }
+        if let (Some(mode @ Mode::Replicated { .. }), Mode::Replicated { .. }, true) = (
+            current.as_ref().map(|one| one.spec.mode),
+            service.spec.mode,
+            service.keeps_scale,
+        ) {
+            service.spec.mode = mode;
+        }
+        let before = current.as_ref().map(|current| &current.spec);
+        let (resolve, kept, warnings) = self.handle.replica.read(|state| {
+            // Swarm ignores these keys. Compose follows them, so a project is rejected.
+            let dropped = (!options.is_project)
+                .then(|| privileges::drop_forbidden(state, before, &mut service.spec))
+                .flatten()
+                .map(|why| format!("some keys of service {name} have no effect, because {why}"));
+            let (resolve, kept) = for_pushed_image(state, before, &service.spec, resolve);
+            let (kept, warning) = kept.unzip();
+            (
+                resolve,
+                kept,
+                dropped.into_iter().chain(warning).collect::<Vec<_>>(),
+            )
+        });
+        let platforms = &mut service.spec.task.placement.platforms;
+        if let Some(built) = built.as_ref().filter(|_| platforms.is_empty()) {
+            platforms.clone_from(&built.platforms);
+        }
+        let candidate = Candidate {
+            id: current
+                .as_ref()
+                .map_or(ServiceId::from_bits(0), |current| current.id),
+            spec: service.spec,
+            current: current.as_ref(),
+            login: options.login,
+            resolve,
+            preflight,
+            deployment: Some(DeploymentNeeds {
+                image: !is_dry_run,
+                // The cluster has only the previous build.
+                health_check: options.needs_health_check && built.is_none(),
+            }),
+        };
+        let admitted = self.admit(candidate).await;
+        let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
+        service.spec = admitted.spec;
+        if let Some(built) = built {
+            service.spec.task.container.pin = Some(built.pin);
+        } else if let Some(kept) = kept {
+            service.spec.task.container.pin = kept.container.pin;
+            service.spec.task.placement.platforms = kept.placement.platforms;
+        }
+        Ok((service, [warnings, admitted.warnings].concat()))
+    }
+}
+
+/// Rejects `stack deploy` for a stack of `muster up`. The command line checks this before it pushes images, but that of
+/// version 0.3 does not. Jobs look the same from both commands.
+fn check_command(
+    state: &State,
+    stack: &str,
+    services: &[(ReleaseService, ServiceOptions)],
+) -> Result<(), Status> {
+    let is_of_stack_deploy = services
+        .iter()
+        .any(|(service, _)| !service.spec.task.is_lenient && !service.spec.mode.is_job());
+    if !is_of_stack_deploy {
+        return Ok(());
+    }
+    let deployed = state.services().map(|service| &service.spec);
+    project::check_is_no_project(stack, deployed)
+        .map_err(|error| Status::failed_precondition(error.to_string()))
+}
+
+/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out: the result then
+/// has the task whose image the service takes, and a warning.
+fn for_pushed_image(
+    state: &State,
+    before: Option<&ServiceSpec>,
+    spec: &ServiceSpec,
+    resolve: ResolvePolicy,
+) -> (ResolvePolicy, Option<(TaskSpec, String)>) {
+    let image = &spec.task.container.image;
+    if resolve != ResolvePolicy::IfChanged || images::named(state, image).is_none() {
+        return (resolve, None);
+    }
+    let before = before.filter(|before| before.task.container.image == *image);
+    let found = match before {
+        Some(before) => images::rolled_back(state, before).zip(Some(before)),
+        None => images::rolled_back_in(state, stack::owner(&spec.labels).unwrap_or_default())
+            .find(|(_, other)| other.task.container.image == *image),
+    };
+    let Some((pushed, kept)) = found else {
+        return (ResolvePolicy::Always, None);
+    };
+    let warning = format!(
+        "service {} runs the earlier image, because the last push of {image} ({}) was rolled back; \
+         push a new one, or add --resolve-image always (to `muster up`: --pull always)",
+        spec.name,
+        pin::short_digest(&pushed.digest)
+    );
+    (resolve, Some((kept.task.clone(), warning)))
+}
+
+/// Returns what the image's name would stand for after a push of these variants.
+fn built_image(variants: Vec<v1::ImageVariant>) -> Option<Resolution> {
+    let mut variants: Vec<_> = variants.into_iter().map(ImageVariant::from).collect();
+    variants.sort_by(|one, other| one.platform.cmp(&other.platform));
+    (!variants.is_empty()).then(|| Resolution {
+        platforms: variants.iter().map(|one| one.platform.clone()).collect(),
+        ..pin::ImagePin::Cluster(crate::leader::images::digest(&variants)).into()
+    })
+}
+
+/// What a request says about a service besides what its revision records.
+struct ServiceOptions {
+    /// The stack comes from `muster up`.
+    is_project: bool,
+    login: Option<v1::Login>,
+    /// An image that is not pushed yet.
+    built: Option<Resolution>,
+    resolves_image: bool,
+    needs_health_check: bool,
+    unset: UnsetRolloutKeys,
+}
+
+fn read_services(
+    stack: &str,
+    services: Vec<v1::StackService>,
+) -> Result<Vec<(ReleaseService, ServiceOptions)>, Status> {
+    if services.len() > SERVICES_MAX {
+        let count = services.len();
+        return Err(invalid(&format!(
+            "the stack has {count} services, and {SERVICES_MAX} are allowed; split it"
+        )));
+    }
+    let mut read = Vec::new();
+    for mut service in services {
+        let mut object = "a service".to_owned();
+        if let Some(spec) = &mut service.spec {
+            spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+            object = format!("service {}", spec.name.escape_debug());
+        }
+        let spec = admission::read_spec(service.spec).map_err(|error| about(&object, &error))?;
+        let released = ReleaseService {
+            spec,
+            only_started: service.only_started,
+            depends_on: service.depends_on,
+            keeps_scale: service.keep_scale,
+            is_unfinished: false,
+        };
+        let options = ServiceOptions {
+            is_project: false,
+            login: service.login,
+            built: built_image(service.built),
+            resolves_image: service.resolves_image,
+            needs_health_check: service.needs_health_check,
+            unset: UnsetRolloutKeys {
+                failure_action: service.lacks_failure_action,
+                order: service.lacks_order,
+                rollback_order: service.lacks_rollback_order,
+            },
+        };
+        read.push((released, options));
+    }
+    let names = check_unique(
+        "service",
+        read.iter().map(|(one, _)| one.spec.name.as_str()),
+    )?;
+    for (service, _) in &read {
+        if let Some(missing) = service
+            .depends_on
+            .iter()
+            .find(|on| !names.contains(on.as_str()))
+        {
+            return Err(invalid(&format!(
+                "service {} depends on {}, which the stack lacks; add it, or remove the dependency",
+                service.spec.name,
+                QuotedInput(missing)
+            )));
+        }
+    }
+    Ok(read)
+}
+
+type ResolutionCell = Arc<OnceCell<Result<Resolution, ResolveError>>>;
+/// The resolutions of one image, by the credentials that were tried.
+type Attempts = Vec<(Option<RegistryCredentials>, ResolutionCell)>;
+
+/// Resolves each image once, so all services with one tag get one digest.
+#[derive(Debug)]
+struct SharedResolutions {
+    host: Arc<dyn Preflight>,
+    known: Mutex<BTreeMap<String, Attempts>>,
+}
+
+#[async_trait]
+impl Preflight for SharedResolutions {
+    async fn resolve_image(
+        &self,
+        image: &str,
+        credentials: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
+        let cell = {
+            let mut known = self.known.lock().await;
+            let attempts = known.entry(image.to_owned()).or_default();
+            let earlier = attempts
+                .iter()
+                .find(|(with, _)| with.as_ref() == credentials);
+            earlier
+                .map(|(_, cell)| Arc::clone(cell))
+                .unwrap_or_else(|| {
+                    let cell = ResolutionCell::default();
+                    attempts.push((credentials.cloned(), Arc::clone(&cell)));
+                    cell
+                })
+        };
+        cell.get_or_init(|| self.host.resolve_image(image, credentials))
+            .await
+            .clone()
+    }
+
+    async fn check_login(
+        &self,
+        credentials: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
+        self.host.check_login(credentials).await
+    }
+
+    async fn check_ingress_port(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        ip: Option<std::net::IpAddr>,
+    ) -> Result<(), String> {
+        self.host.check_ingress_port(protocol, port, ip).await
+    }
+}

@@ -1,0 +1,153 @@
+//! Chooses the revision of each secret and config of a deployment, and encrypts new content.
+//!
+//! A secret has two sources, its file and `secret update`. The file that was deployed before a rotation does not undo
+//! it, and any other content needs consent to replace it.
+
+use muster_core::stacks::release::{DeployRequest, next_pin};
+use muster_proto::v1;
+use muster_types::{
+    consent::{Loss, LossKind},
+    file::{FilePin, FileSpec, StoredFile},
+    id::FileId,
+    runs::labels::FILE_ORIGIN,
+    service::STACK_LABEL,
+    stack::ReleaseFile,
+};
+use tonic::Status;
+
+use super::admission::{about, invalid};
+use crate::{
+    api::{common::changes::Remarks, control::Control, files},
+    ca, status,
+};
+
+impl Control {
+    pub(super) fn admit_file(
+        &self,
+        file: v1::StackFile,
+        is_project: bool,
+        request: &mut DeployRequest,
+        remarks: &mut Remarks,
+    ) -> Result<(), Status> {
+        let spec = file
+            .spec
+            .ok_or_else(|| invalid("a secret or config has no spec; send one"))?;
+        let mut spec = FileSpec::try_from(spec).map_err(|error| status::malformed(&error))?;
+        if file.content.is_none() && !file.keeps_content {
+            request.external_files.push((spec.kind, spec.name));
+            return Ok(());
+        }
+        spec.labels
+            .insert(STACK_LABEL.to_owned(), request.stack.clone());
+        let object = format!("{} {}", spec.kind, spec.name);
+        // Docker Compose mounts an empty file, as for a password that is not in use.
+        let checked = file.content.as_ref();
+        let checked = checked.filter(|content| !(is_project && content.bytes.is_empty()));
+        files::checked(&spec, checked).map_err(|error| about(&object, &error))?;
+        if request
+            .files
+            .iter()
+            .any(|other| other.key() == (spec.kind, &spec.name))
+        {
+            return Err(invalid(&format!(
+                "the stack has {object} twice; rename one"
+            )));
+        }
+        let fresh = FileId::from_bits(self.handle.platform.random.wide_bits());
+        let (existing, next) = self.handle.replica.read(|state| {
+            let existing = state.file_named(spec.kind, &spec.name).cloned();
+            (existing, next_pin(state, &request.stack, &spec, fresh))
+        });
+        if let Some(id) = existing
+            .as_ref()
+            .and_then(|file| file.spec.labels.get(FILE_ORIGIN))
+        {
+            spec.labels.insert(FILE_ORIGIN.to_owned(), id.clone());
+        }
+        let pin = match (existing, file.content) {
+            (None, None) => {
+                return Err(invalid(&format!(
+                    "{object} has neither a file nor content in the cluster; deploy it with its file"
+                )));
+            }
+            (Some(existing), None) => existing.newest_pin(),
+            (Some(existing), Some(content))
+                if self.keeps_newest(
+                    &existing,
+                    &request.stack,
+                    &spec,
+                    &content.bytes,
+                    remarks,
+                )? =>
+            {
+                existing.newest_pin()
+            }
+            (_, Some(content)) => {
+                let sealed = ca::files::seal(&self.handle.config.cluster_key, next, &content.bytes);
+                request
+                    .new_contents
+                    .push((next, sealed.map_err(|error| files::broken(&error))?));
+                next
+            }
+        };
+        request.files.push(ReleaseFile { spec, pin });
+        Ok(())
+    }
+
+    /// Returns whether the newest revision stays although the deployment sends this content.
+    fn keeps_newest(
+        &self,
+        existing: &StoredFile,
+        stack: &str,
+        spec: &FileSpec,
+        content: &[u8],
+        remarks: &mut Remarks,
+    ) -> Result<bool, Status> {
+        if self.opened(existing)? == content {
+            return Ok(true);
+        }
+        let kind = LossKind::OldSecret;
+        if !existing.is_rotated() || kind.is_accepted_by(&spec.labels) {
+            return Ok(false);
+        }
+        let object = format!("secret {}", spec.name);
+        // Consent does not bring it back, because it may have been given for another secret.
+        if self.has_revision_with(existing, stack, content)? {
+            remarks.warnings.push(format!(
+                "{object} keeps the content from `muster secret update`, because its file has an earlier one; update \
+                 or delete the file, or bring its content back with `muster secret update`"
+            ));
+            return Ok(true);
+        }
+        remarks.losses.push(Loss {
+            kind,
+            description: format!(
+                "{object} gets the content of its file, in place of the one from `muster secret update`; to keep \
+                 that one, delete the file or put it there"
+            ),
+            owner: Some(object),
+        });
+        Ok(false)
+    }
+
+    fn has_revision_with(
+        &self,
+        file: &StoredFile,
+        stack: &str,
+        content: &[u8],
+    ) -> Result<bool, Status> {
+        let replica = &self.handle.replica;
+        let of_history = replica.read(|state| state.stack(stack)?.contents.get(&file.id).cloned());
+        for (revision, sealed) in file.revisions.iter().chain(of_history.iter().flatten()) {
+            let pin = FilePin {
+                file_id: file.id,
+                revision: *revision,
+            };
+            let opened = ca::files::open(&self.handle.config.cluster_key, pin, sealed);
+            if opened.map_err(|error| files::broken(&error))? == content {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds the data of a project for `muster up`: the stack's pinned volumes, and what Docker Compose has on the nodes.
+
+use std::collections::BTreeSet;
+
+use muster_core::{state::State, volumes::node_name};
+use muster_proto::v1::{
+    self,
+    find_project_response::PinnedVolume,
+    volume_request::{FindProject, Request},
+};
+use muster_types::{stack::owner, volume::Volume};
+use prost::Message as _;
+use tonic::Status;
+
+use crate::api::control::Control;
+
+/// Maximum size of a request, which goes to every node. It has room for thousands of volumes.
+const REQUEST_BYTES_MAX: usize = 512 << 10;
+
+pub(super) fn check_size(request: &v1::FindProjectRequest) -> Result<(), Status> {
+    if request.encoded_len() <= REQUEST_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the names of the project's volumes and paths take more than {}KiB; split the project",
+        REQUEST_BYTES_MAX >> 10
+    )))
+}
+
+impl Control {
+    pub(super) async fn project(&self, request: v1::FindProjectRequest) -> v1::FindProjectResponse {
+        let v1::FindProjectRequest {
+            stack,
+            directory,
+            volumes,
+            sources,
+        } = request;
+        let mut missing: BTreeSet<_> = volumes.clone().into_iter().collect();
+        self.handle.replica.read(|state| {
+            let known = state.volumes();
+            missing.retain(|name| known.get(name).is_none() && known.copies(name).next().is_none());
+        });
+        let query = FindProject {
+            name: stack.clone(),
+            directory,
+            volumes,
+            sources,
+        };
+        let responses = self.query_nodes(&Request::FindProject(query)).await;
+        let mut found = v1::FindProjectResponse {
+            volumes: self.handle.replica.read(|state| pinned(state, &stack)),
+            ..v1::FindProjectResponse::default()
+        };
+        for (name, response) in responses {
+            match response.map(|response| response.project.unwrap_or_default()) {
+                Err(why) => _ = found.silent_nodes.insert(name, why.into()),
+                Ok(project) if project == v1::ComposeProject::default() => {}
+                Ok(project) => _ = found.nodes.insert(name, project),
+            }
+        }
+        for name in found.nodes.values().flat_map(|project| &project.volumes) {
+            missing.remove(name);
+        }
+        found.missing_volumes.extend(missing);
+        found
+    }
+}
+
+/// A volume that was imported or restored before the first deployment has only the stack's name in its own.
+fn pinned(state: &State, stack: &str) -> Vec<PinnedVolume> {
+    let prefix = format!("{stack}_");
+    let is_own = |volume: &&Volume| {
+        owner(&volume.labels).map_or(volume.name.starts_with(&prefix), |owner| owner == stack)
+    };
+    let show = |volume: &Volume| PinnedVolume {
+        name: volume.name.clone(),
+        node_name: volume
+            .node
+            .map(|node| node_name(state, node))
+            .unwrap_or_default(),
+        labels: volume.labels.clone(),
+    };
+    state.volumes().pinned().filter(is_own).map(show).collect()
+}

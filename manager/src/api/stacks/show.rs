@@ -1,0 +1,262 @@
+//! Plans, revisions and steps of stacks as messages.
+
+use muster_core::{
+    admission::change::{ObjectKind, Operation, PlannedChange},
+    images,
+    services::{progress, progress::Down, runs},
+    stacks::StackPlan,
+    state::State,
+};
+use muster_proto::v1::{
+    self, stack_change,
+    stack_failure::Reason,
+    stack_revision::{Cause, Status},
+    stack_step,
+};
+use muster_types::{
+    file::FileKind,
+    pin,
+    rollout::{PauseReason, Rollout},
+    service::ServiceSpec,
+    stack::{
+        DeploymentStep, FailureReason, RevisionCause, RevisionStatus, Stack, StackRevision,
+        StepAction, StepFailure, StepState,
+    },
+    task::Task,
+};
+
+use crate::api::common::changes::data_warnings;
+
+pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
+    let objects = plan.change.objects.iter();
+    v1::StackPlan {
+        changes: objects.map(|one| change(state, one)).collect(),
+        tasks: Some((&plan.tasks).into()),
+        notes: plan.notes.iter().map(ToString::to_string).collect(),
+        warnings: data_warnings(state, &plan.data_effects)
+            .chain(warnings)
+            .collect(),
+        skipped_jobs: plan.skipped_jobs.clone(),
+        returns_to: plan.returns_to,
+        knows_builds: true,
+    }
+}
+
+fn kind(kind: ObjectKind) -> i32 {
+    match kind {
+        ObjectKind::Service => stack_change::Kind::Service,
+        ObjectKind::Network => stack_change::Kind::Network,
+        ObjectKind::File(FileKind::Secret) => stack_change::Kind::Secret,
+        ObjectKind::File(FileKind::Config) => stack_change::Kind::Config,
+    }
+    .into()
+}
+
+fn change(state: &State, change: &PlannedChange) -> v1::StackChange {
+    let operation = match change.operation {
+        Operation::Create => stack_change::Operation::Create,
+        Operation::Update => stack_change::Operation::Update,
+        Operation::NewContent => stack_change::Operation::NewContent,
+        Operation::Restart => stack_change::Operation::Restart,
+        Operation::Restore => stack_change::Operation::Restore,
+        Operation::Keep => stack_change::Operation::Keep,
+        Operation::KeepUnsettled => stack_change::Operation::KeepUnsettled,
+        Operation::Vacate => stack_change::Operation::Vacate,
+        Operation::Remove => stack_change::Operation::Remove,
+    };
+    let has_other_image = |after: &&ServiceSpec| {
+        let before = change.before.as_deref();
+        before.is_none_or(|before| before.task.container.pin != after.task.container.pin)
+    };
+    let after = change.after.as_deref().filter(has_other_image);
+    v1::StackChange {
+        image_pushed_at: after.and_then(|after| pushed_at(state, after)),
+        kind: kind(change.kind),
+        name: change.name.clone(),
+        operation: operation.into(),
+        before: change.before.as_deref().map(Into::into),
+        after: change.after.as_deref().map(Into::into),
+    }
+}
+
+fn pushed_at(state: &State, spec: &ServiceSpec) -> Option<u64> {
+    images::pushed_at(state, &spec.task).map(|time| time.millis())
+}
+
+/// Returns the stack with at most this many of its newest revisions.
+pub(super) fn stack(state: &State, stack: &Stack, revisions: usize) -> v1::Stack {
+    let shown = stack
+        .revisions
+        .iter()
+        .skip(stack.revisions.len().saturating_sub(revisions));
+    let with_images = |one: &StackRevision| {
+        let services = one.release.services.iter();
+        let images = services
+            .map(|(name, service)| (name.clone(), service.spec.task.container.image.clone()));
+        let digests = one.release.services.iter().filter_map(|(name, service)| {
+            let digest = v1::ImageDigest {
+                digest: pin::digest_of(&service.spec.task.container)?,
+                pushed_at: pushed_at(state, &service.spec),
+            };
+            Some((name.clone(), digest))
+        });
+        v1::StackRevision {
+            digests: digests.collect(),
+            images: images.collect(),
+            ..revision(one)
+        }
+    };
+    v1::Stack {
+        name: stack.name.clone(),
+        revisions: shown.map(with_images).collect(),
+    }
+}
+
+pub(crate) fn revision(revision: &StackRevision) -> v1::StackRevision {
+    let (cause, rollback_to) = match revision.cause {
+        RevisionCause::Deploy => (Cause::Deploy, 0),
+        RevisionCause::Rollback { to } => (Cause::Rollback, to),
+        RevisionCause::Takeover => (Cause::Takeover, 0),
+    };
+    let status = match revision.status {
+        RevisionStatus::Deploying => Status::Deploying,
+        RevisionStatus::Deployed => Status::Deployed,
+        RevisionStatus::Failed => Status::Failed,
+        RevisionStatus::RollingBack => Status::RollingBack,
+        RevisionStatus::RolledBack => Status::RolledBack,
+        RevisionStatus::RollbackFailed => Status::RollbackFailed,
+        RevisionStatus::Cancelled => Status::Cancelled,
+    };
+    v1::StackRevision {
+        number: revision.number,
+        created_at: revision.created_at.millis(),
+        cause: cause.into(),
+        rollback_to,
+        status: status.into(),
+        failure: revision.failure.as_deref().map(failure),
+        changed: revision.changed.clone(),
+        author: revision.author.clone(),
+        images: [].into(),
+        digests: [].into(),
+    }
+}
+
+fn failure(failure: &StepFailure) -> v1::StackFailure {
+    let reason = match failure.reason {
+        FailureReason::Rejected => Reason::Rejected,
+        FailureReason::Removed => Reason::Removed,
+        FailureReason::RolloutFailed => Reason::RolloutFailed,
+        FailureReason::RolloutPaused => Reason::RolloutPaused,
+        FailureReason::TasksFail => Reason::TasksFail,
+        FailureReason::JobFailed => Reason::JobFailed,
+        FailureReason::Interrupted => Reason::Interrupted,
+        FailureReason::RouteRefused => Reason::RouteRefused,
+        FailureReason::NoNode => Reason::NoNode,
+        FailureReason::DeadlineExceeded => Reason::DeadlineExceeded,
+    };
+    v1::StackFailure {
+        name: failure.name.clone(),
+        reason: reason.into(),
+        summary: failure.summary(),
+        task: failure.task.as_ref().map(Into::into),
+    }
+}
+
+pub(super) fn progress(
+    state: &State,
+    down: &Down,
+    stack: &str,
+    number: u64,
+) -> v1::WatchStackResponse {
+    let stack = state.stack(stack);
+    let latest = stack.filter(|stack| stack.latest().is_some_and(|latest| latest.number == number));
+    let deployment = latest.map(|stack| &stack.deployment);
+    v1::WatchStackResponse {
+        revision: stack.and_then(|stack| stack.revision(number)).map(revision),
+        steps: deployment
+            .iter()
+            .flat_map(|one| &one.steps)
+            .map(|one| step(state, down, one))
+            .collect(),
+        skipped_jobs: deployment
+            .map(|one| one.skipped_jobs.clone())
+            .unwrap_or_default(),
+    }
+}
+
+pub(super) fn is_finished(response: &v1::WatchStackResponse) -> bool {
+    let status = response.revision.as_ref().map(v1::StackRevision::status);
+    !matches!(status, Some(Status::Deploying | Status::RollingBack))
+}
+
+fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
+    use stack_step::{Action, State as WireState};
+    let (object, action) = match step.action {
+        StepAction::PutService | StepAction::RestartService | StepAction::RepinService => {
+            (ObjectKind::Service, Action::Change)
+        }
+        StepAction::AwaitService => (ObjectKind::Service, Action::Wait),
+        StepAction::RestoreJob => (ObjectKind::Service, Action::Restore),
+        StepAction::VacateService | StepAction::RemoveService => {
+            (ObjectKind::Service, Action::Remove)
+        }
+        StepAction::RemoveFile(kind) => (ObjectKind::File(kind), Action::Remove),
+        StepAction::RemoveNetwork => (ObjectKind::Network, Action::Remove),
+    };
+    let step_state = match step.state {
+        StepState::Pending => WireState::Pending,
+        StepState::Running { .. } => WireState::Running,
+        StepState::Done => WireState::Done,
+        StepState::Failed(_) => WireState::Failed,
+    };
+    let mut shown = v1::StackStep {
+        kind: kind(object),
+        name: step.name.clone(),
+        action: action.into(),
+        state: step_state.into(),
+        failure: step.state.failure().map(failure),
+        ..v1::StackStep::default()
+    };
+    let has_begun = action != Action::Remove && step_state != WireState::Pending;
+    if let Some(service) = state.service_named(&step.name).filter(|_| has_begun) {
+        let summary = progress::summary(state, service, down);
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let is_notable = |rollout: &&Rollout| {
+            rollout.hold == Some(PauseReason::Canary)
+                || rollout.hook.is_some() && step_state == WireState::Running
+                || rollout.analysis.is_some() && step_state == WireState::Running
+                || rollout.state.is_rollback()
+                    && !rollout.failures.is_empty()
+                    && step_state == WireState::Running
+        };
+        shown.slots = count(summary.slots);
+        shown.ready = count(summary.ready);
+        shown.is_job = service.run.is_some();
+        shown.complete = count(summary.complete);
+        shown.is_scheduled = service.schedule().is_some();
+        shown.before_update_id = runs::present_hook(state, service)
+            .filter(|_| action == Action::Change && step_state == WireState::Running)
+            .map(|id| id.to_string())
+            .unwrap_or_default();
+        shown.obstacle = summary.obstacle.map(obstacle).unwrap_or_default();
+        shown.rollout = service
+            .rollout
+            .as_deref()
+            .filter(is_notable)
+            .map(|one| one.message.clone())
+            .unwrap_or_default();
+    }
+    shown
+}
+
+fn obstacle(task: &Task) -> String {
+    let reason = match &task.waiting {
+        Some(waiting) if task.is_active() => waiting.to_string(),
+        Some(_) | None => task
+            .status
+            .error
+            .clone()
+            .unwrap_or_else(|| task.status.message.clone()),
+    };
+    format!("{}: {reason}", task.name())
+}

@@ -1,0 +1,436 @@
+//! The service for volumes. Each request surveys the nodes first, and is decided by what their disks have now.
+
+mod admission;
+mod backup;
+mod backup_status;
+mod former;
+mod labels;
+mod listing;
+mod operations;
+mod removal;
+mod replacement;
+mod restore;
+mod settings;
+mod store_keys;
+mod stores;
+mod verification;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use muster_core::{
+    command::{Command, VolumeCommand},
+    rejection::OperationError,
+    state::State,
+    volumes,
+    volumes::operations::{default_backups, default_backups::DefaultBackup},
+};
+use muster_proto::v1::{self, volumes_server::Volumes};
+use muster_types::{host_storage::is_path, id::NodeId, validate};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use crate::{
+    api::{
+        RpcResult,
+        common::{
+            lookup::{self, volume_name},
+            request::Repetition,
+        },
+        control::Control,
+    },
+    platform, status,
+};
+
+/// Maximum wait for the nodes in a request that changes something. Their last reports count after it.
+const SURVEY_WAIT: Duration = Duration::from_secs(5);
+
+/// The same for a list.
+const LIST_WAIT: Duration = Duration::from_millis(600);
+
+/// Maximum number of volumes that a message names.
+const NAMED_MAX: usize = 20;
+
+#[tonic::async_trait]
+impl Volumes for Control {
+    async fn list_volumes(
+        &self,
+        request: Request<v1::ListClusterVolumesRequest>,
+    ) -> RpcResult<v1::ListClusterVolumesResponse> {
+        let v1::ListClusterVolumesRequest {
+            names,
+            with_sizes,
+            with_former,
+        } = request.into_inner();
+        self.up_to_date().await?;
+        let names: Vec<String> = self.handle.replica.read(|state| {
+            names
+                .into_iter()
+                .map(|name| volume_name(state, name))
+                .collect()
+        });
+        self.survey(
+            &names,
+            with_sizes,
+            if names.is_empty() {
+                LIST_WAIT
+            } else {
+                SURVEY_WAIT
+            },
+        )
+        .await;
+        let sessions = self.handle.sessions.volumes();
+        let down = self.handle.leases.down_now();
+        let mut volumes = self
+            .handle
+            .replica
+            .read(|state| listing::volumes(state, &down, &names, self.handle.platform.clock.now()));
+        if with_sizes {
+            listing::add_details(&mut volumes, &sessions);
+        }
+        let mut former = None;
+        if with_former {
+            former = Some(self.list_former(&names).await);
+        }
+        Ok(Response::new(v1::ListClusterVolumesResponse {
+            volumes,
+            former,
+        }))
+    }
+
+    async fn create_volume(
+        &self,
+        request: Request<v1::CreateClusterVolumeRequest>,
+    ) -> RpcResult<v1::CreateClusterVolumeResponse> {
+        let context = self.context(&request)?;
+        let v1::CreateClusterVolumeRequest { name, labels, node } = request.into_inner();
+        validate::named_volume(&name, &labels).map_err(|error| status::malformed(&error))?;
+        self.refresh(&name).await?;
+        let inspect = |state: &State| {
+            if state.volumes().get(&name).is_none()
+                && let Some((holder, _)) = state.volumes().copies(&name).next()
+            {
+                return Err(Status::already_exists(format!(
+                    "node {} has a volume named {name} already; choose another name, or pin that \
+                     one with `muster volume adopt {name}`",
+                    volumes::node_name(state, holder)
+                )));
+            }
+            chosen_node(state, &node)
+        };
+        if let Repetition::New(node) = self.inspect(context.first(), inspect)? {
+            let create = VolumeCommand::Create {
+                id: context.volume(),
+                name,
+                labels,
+                node,
+            };
+            self.propose(context.first(), Command::Volumes(create))
+                .await?;
+        }
+        Ok(Response::new(v1::CreateClusterVolumeResponse {}))
+    }
+
+    async fn update_volumes(
+        &self,
+        request: Request<v1::UpdateVolumesRequest>,
+    ) -> RpcResult<v1::UpdateVolumesResponse> {
+        self.up_to_date().await?;
+        let warnings = self
+            .set_backups(self.context(&request)?, request.into_inner())
+            .await?;
+        Ok(Response::new(v1::UpdateVolumesResponse { warnings }))
+    }
+
+    async fn delete_volume(
+        &self,
+        request: Request<v1::DeleteVolumeRequest>,
+    ) -> RpcResult<v1::DeleteVolumeResponse> {
+        let context = self.context(&request)?;
+        let warnings = self.remove_volume(context, request.into_inner()).await?;
+        Ok(Response::new(v1::DeleteVolumeResponse { warnings }))
+    }
+
+    async fn replace_volume(
+        &self,
+        request: Request<v1::ReplaceVolumeRequest>,
+    ) -> RpcResult<v1::ReplaceVolumeResponse> {
+        let context = self.context(&request)?;
+        self.replace(context, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn move_volume(
+        &self,
+        request: Request<v1::MoveVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_move(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn back_up_volume(
+        &self,
+        request: Request<v1::BackUpVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_backup(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<v1::RestoreVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_restore(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn verify_volume(
+        &self,
+        request: Request<v1::VerifyVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_verification(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_volume_operation(
+        &self,
+        request: Request<v1::GetVolumeOperationRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.find_operation(request.into_inner()).map(Response::new)
+    }
+
+    async fn cancel_volume_operation(
+        &self,
+        request: Request<v1::CancelVolumeOperationRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.cancel_operation(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> RpcResult<v1::ListBackupsResponse> {
+        self.up_to_date().await?;
+        self.backups(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn put_backup_store(
+        &self,
+        request: Request<v1::PutBackupStoreRequest>,
+    ) -> RpcResult<v1::PutBackupStoreResponse> {
+        self.up_to_date().await?;
+        self.put_store(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_backup_stores(
+        &self,
+        _: Request<v1::ListBackupStoresRequest>,
+    ) -> RpcResult<v1::ListBackupStoresResponse> {
+        self.up_to_date().await?;
+        Ok(Response::new(self.stores()))
+    }
+
+    async fn replace_original(
+        &self,
+        request: Request<v1::ReplaceOriginalRequest>,
+    ) -> RpcResult<v1::ReplaceOriginalResponse> {
+        self.up_to_date().await?;
+        let command = muster_core::command::OperationCommand::ReplaceOriginal;
+        if self.handle.replica.read(State::may_have_original) {
+            self.propose_operation(self.context(&request)?, command)
+                .await?;
+        }
+        Ok(Response::new(v1::ReplaceOriginalResponse {}))
+    }
+
+    async fn delete_backup_store(
+        &self,
+        request: Request<v1::DeleteBackupStoreRequest>,
+    ) -> RpcResult<v1::DeleteBackupStoreResponse> {
+        self.up_to_date().await?;
+        self.remove_store(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+}
+
+impl Control {
+    /// Brings this manager's knowledge of one name up to date.
+    async fn refresh(&self, name: &str) -> Result<(), Status> {
+        self.up_to_date().await?;
+        self.survey(&[name.to_owned()], false, SURVEY_WAIT).await;
+        Ok(())
+    }
+
+    /// A writer may have stopped since the last survey, as in a takeover from Compose. Missed writes may
+    /// have been exported. The announcement of default backups has the sizes.
+    pub(super) async fn refresh_volume_problems(&self) {
+        let by_node = self.handle.sessions.foreign_writers().into_values();
+        let mut names: BTreeSet<_> = by_node.flat_map(BTreeMap::into_keys).collect();
+        let missed = self.handle.sessions.missed_writes().into_iter();
+        names.extend(missed.map(|(_, name)| name));
+        self.handle
+            .replica
+            .read(|state| names.retain(|name| state.volumes().get(name).is_some()));
+        if !names.is_empty() {
+            self.survey(&names.into_iter().collect::<Vec<_>>(), false, LIST_WAIT)
+                .await;
+        }
+        let now = self.handle.platform.clock.now();
+        let mut defaults = self
+            .handle
+            .replica
+            .read(|state| default_backups::all(state, now));
+        defaults.retain(|_, default| matches!(default, DefaultBackup::Announced { .. }));
+        if !defaults.is_empty() {
+            let names: Vec<String> = defaults.into_keys().collect();
+            self.survey(&names, true, LIST_WAIT).await;
+        }
+    }
+
+    /// Surveys that take longer than `wait` go on, and the next request gets their results.
+    async fn survey(&self, names: &[String], with_sizes: bool, wait: Duration) {
+        let is_name = |name: &&String| validate::volume_or_path(name).is_ok();
+        let valid: Vec<String> = names.iter().filter(is_name).cloned().collect();
+        if valid.is_empty() && !names.is_empty() {
+            return;
+        }
+
+        let down = self.handle.leases.down_now();
+        let reachable = self
+            .handle
+            .sessions
+            .volumes()
+            .into_values()
+            .filter(|volumes| !down.contains(&volumes.node));
+        let surveys = reachable.map(|volumes| {
+            let replica = self.handle.replica.clone();
+            let names = valid.clone();
+            tokio::spawn(platform::inherit(async move {
+                volumes.survey(&replica, names, with_sizes).await
+            }))
+        });
+        let _ = timeout(wait, join_all(surveys)).await;
+    }
+}
+
+/// An empty name chooses none.
+fn chosen_node(state: &State, wanted: &str) -> Result<Option<NodeId>, Status> {
+    (!wanted.is_empty())
+        .then(|| lookup::node_id(state, wanted))
+        .transpose()
+}
+
+fn check_exists(state: &State, name: &str) -> Result<(), Status> {
+    if state.volumes().get(name).is_some() || state.volumes().copies(name).next().is_some() {
+        return Ok(());
+    }
+    Err(Status::not_found(format!(
+        "no volume {name}; `muster volume ls` lists them, and with --former the data of removed ones"
+    )))
+}
+
+/// Rejects a change of a volume that is being moved, backed up or restored.
+fn check_idle(state: &State, name: &str) -> Result<(), Status> {
+    state.operations().of_volume(name).map_or(Ok(()), |row| {
+        Err(rejected(OperationError::Busy {
+            name: name.to_owned(),
+            operation: row.spec.noun().to_owned(),
+        }))
+    })
+}
+
+fn rejected(error: OperationError) -> Status {
+    status::rejected(&error.into())
+}
+
+/// Rejects a volume whose files the nodes cannot read and replace.
+fn check_local(state: &State, name: &str) -> Result<(), Status> {
+    let has_storage = volumes::host_storage::of(state, name).is_some();
+    let why = listing::storage(state, name).map(|(node, storage)| {
+        let node = volumes::node_name(state, node);
+        if storage == v1::volume::Storage::UnknownDevice {
+            format!(
+                "volume {name} has options on node {node} that no service names; add them to its \
+                 mount, or as driver_opts, and give it another name if it is pinned already"
+            )
+        } else {
+            format!(
+                "volume {name} has a driver or is on a shared file system on node {node}, and \
+                 cannot be pinned; use the tools of its storage instead"
+            )
+        }
+    });
+    // Only a mount, with its grant, gives access to a path of a host.
+    let unknown = (is_path(name) && !has_storage).then(|| {
+        format!(
+            "no service pins {name}; `muster volume ls` lists the volumes, and a service with no \
+             replicas counts"
+        )
+    });
+    why.or(unknown)
+        .map_or(Ok(()), |why| Err(Status::failed_precondition(why)))
+}
+
+/// Names the pinned volumes whose data is on the node, such as `volumes a, b`. `None` if it has none.
+#[must_use]
+pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
+    listed(&volumes::with_data_on(state, node))
+}
+
+fn listed(names: &[impl std::borrow::Borrow<str>]) -> Option<String> {
+    let listed = names[..names.len().min(NAMED_MAX)].join(", ");
+    match names.len() {
+        0 => None,
+        1 => Some(format!("volume {listed}")),
+        2..=NAMED_MAX => Some(format!("volumes {listed}")),
+        count => Some(format!("volumes {listed} and {} more", count - NAMED_MAX)),
+    }
+}
+
+/// Rejects the departure of a node that has the data of pinned volumes, or may have it.
+pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status> {
+    let at_risk = |message: String| {
+        let mut status = Status::failed_precondition(message);
+        muster_proto::rejection::RejectionReason::VolumesAtRisk.mark(&mut status);
+        status
+    };
+    if state.volumes().unreported().contains(&node)
+        && let Some(volumes) = listed(
+            &volumes::unreported::waiting(state)
+                .into_iter()
+                .collect::<Vec<_>>(),
+        )
+    {
+        return Err(at_risk(format!(
+            "node {} has not reported since the cluster's recovery, and may have newer data of \
+             {volumes}; start that host, or give that data up with --force",
+            volumes::node_name(state, node)
+        )));
+    }
+    stranded_volumes(state, node).map_or(Ok(()), |volumes| {
+        Err(at_risk(format!(
+            "the cluster would lose {volumes} with node {}; move the data with \
+             `muster volume move` or a drain, or give it up with --force",
+            volumes::node_name(state, node)
+        )))
+    })
+}

@@ -1,0 +1,194 @@
+//! Backups on demand. A request takes from the volume's settings what it leaves out.
+
+use muster_core::{
+    state::{BackupDemand, BackupReason, BackupSubject, OperationSpec, State},
+    volumes,
+    volumes::operations::{backups, default_backups, groups},
+};
+use muster_proto::v1;
+use muster_types::backup::{BackupMethod, BackupPolicy, Retention};
+use tonic::Status;
+
+use super::{operations::readable, stores};
+use crate::{
+    api::{common::request::RequestContext, control::Control},
+    status,
+};
+
+/// Maximum length of a backup's command, which is stored with the operation.
+const COMMAND_BYTES_MAX: usize = 16 << 10;
+
+impl Control {
+    pub(super) async fn begin_backup(
+        &self,
+        context: RequestContext,
+        request: v1::BackUpVolumeRequest,
+    ) -> Result<v1::VolumeOperation, Status> {
+        check_command(request.command.as_deref())?;
+        self.begin_operation(context, |view| {
+            let subject = match request.name.as_str() {
+                "" => BackupSubject::State(request.store.clone()),
+                _ => BackupSubject::Volume(readable(view, request.name.clone())?),
+            };
+            if matches!(subject, BackupSubject::State(_))
+                && backups::in_progress(view.state, &subject).is_some()
+            {
+                return Err(Status::unavailable(
+                    "another backup of the cluster's state is in progress; try again in a moment",
+                ));
+            }
+            let store = stores::chosen(view.state, &subject, &request.store)?
+                .name
+                .clone();
+            let policies = backups::policies(view.state);
+            let own_of = |subject: &BackupSubject| {
+                policies
+                    .get(subject)
+                    .map(|(policy, _)| policy.clone())
+                    .unwrap_or_default()
+            };
+            let method = chosen_method(view.state, &subject, own_of(&subject), &request)?;
+            let named = request
+                .keep
+                .as_deref()
+                .map(Retention::parse)
+                .transpose()
+                .map_err(|error| status::malformed(&error))?;
+            if view.state.operations().is_inherited(&store)
+                && (request.checks || named.as_ref().is_some_and(|keep| !keep.0.is_empty()))
+            {
+                return Err(Status::failed_precondition(format!(
+                    "this cluster was restored, and removes nothing from store {store}; leave out \
+                     --keep and --check, or run \
+                     `muster backup-store update --replace-original {store}` if the original is \
+                     gone for good"
+                )));
+            }
+            let defaults = default_backups::all(view.state, view.now);
+            let part = |subject: &BackupSubject, named: Option<Retention>| {
+                let own = Some(own_of(subject))
+                    .filter(|own| own.store == store)
+                    .unwrap_or_default();
+                // It would take the place of the scheduled backup of its day, which may be the good one.
+                let applies =
+                    own.schedule.is_none() || own.keep.0.keys().all(|period| period == "last");
+                let keep = named.or(applies.then_some(own.keep)).unwrap_or_default();
+                let default = match subject {
+                    BackupSubject::Volume(name) => defaults.get(name),
+                    BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+                };
+                let policy = BackupPolicy {
+                    store: store.clone(),
+                    method: method.clone(),
+                    keep,
+                    is_default: default.is_some_and(|default| default.store() == Some(&store)),
+                    ..own
+                };
+                backups::part(view, subject, policy, None, request.checks)
+            };
+            let others = match &subject {
+                BackupSubject::Volume(name) if method.has_moment() && !request.is_alone => {
+                    groups::backed_up_with(view.state, &policies, name).split_off(1)
+                }
+                _ => Vec::new(),
+            };
+            let others = others.into_iter().map(|name| {
+                (
+                    name.clone(),
+                    part(&BackupSubject::Volume(name), named.clone()),
+                )
+            });
+            let reason = BackupReason::Demand(BackupDemand {
+                names_retention: named.is_some(),
+                accepts_size: request.accepts_size,
+                service: request.service,
+            });
+            let first = (&subject, part(&subject, named.clone()));
+            let spec = backups::spec(context.operation(), first, others.collect(), reason);
+            Ok(OperationSpec {
+                bytes_per_second: request.bytes_per_second,
+                ..spec
+            })
+        })
+        .await
+    }
+}
+
+fn chosen_method(
+    state: &State,
+    subject: &BackupSubject,
+    own: BackupPolicy,
+    request: &v1::BackUpVolumeRequest,
+) -> Result<BackupMethod, Status> {
+    let has_own_command = matches!(own.method, BackupMethod::Command(_));
+    let method = match (request.method.as_deref(), request.command.as_deref()) {
+        (method, None) if method.is_none_or(|method| method == own.method.name()) => own.method,
+        (method, command) => {
+            BackupMethod::parse(method, command).map_err(Status::invalid_argument)?
+        }
+    };
+    match (subject, &method, request.service.as_deref()) {
+        (_, BackupMethod::Command(_), None) if has_own_command => {}
+        (BackupSubject::Volume(name), BackupMethod::Command(_), named) => {
+            command_service(state, name, named, "--service")?;
+        }
+        (_, _, Some(_)) => {
+            return Err(Status::invalid_argument(
+                "only a command runs in a service; add --command, or leave out --service",
+            ));
+        }
+        (_, _, None) => {}
+    }
+    Ok(method)
+}
+
+pub(super) fn check_command(command: Option<&str>) -> Result<(), Status> {
+    if command.is_some_and(|command| command.len() > COMMAND_BYTES_MAX) {
+        return Err(Status::invalid_argument(
+            "the command is longer than 16 KiB; put it into a script",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the service that runs a command: the named one, or else the only writer. `flag` names one.
+pub(super) fn command_service(
+    state: &State,
+    volume: &str,
+    named: Option<&str>,
+    flag: &str,
+) -> Result<Option<String>, Status> {
+    let users = state
+        .services()
+        .filter(|service| service.spec.role.run_kind().is_none());
+    let mounts = users.flat_map(|service| {
+        volumes::of_service(state, service).map(move |mounted| (service, mounted))
+    });
+    let mut mounts = mounts.filter(|(_, mounted)| mounted.name == volume);
+    if let Some(named) = named {
+        return mounts
+            .any(|(service, _)| service.spec.name == named)
+            .then(|| Some(named.to_owned()))
+            .ok_or_else(|| {
+                Status::failed_precondition(format!(
+                    "no service {named} mounts volume {volume}; `muster volume ls` shows its \
+                     services"
+                ))
+            });
+    }
+    let writers = mounts
+        .filter(|(service, mounted)| mounted.mount.is_exclusive() && !service.spec.mode.is_job());
+    let mut writers: Vec<_> = writers
+        .map(|(service, _)| service.spec.name.as_str())
+        .collect();
+    writers.sort_unstable();
+    writers.dedup();
+    if writers.len() <= 1 {
+        return Ok(writers.pop().map(str::to_owned));
+    }
+    Err(Status::failed_precondition(format!(
+        "several services write to volume {volume} ({}); choose the one that runs the command \
+         with {flag}",
+        writers.join(", ")
+    )))
+}

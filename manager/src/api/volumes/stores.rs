@@ -1,0 +1,537 @@
+//! Backup stores, and the backups in them. The leader's host reads a store itself.
+
+use std::time::Duration;
+
+use muster_core::{
+    command::OperationCommand,
+    rejection::OperationError,
+    state::{BackupStore, BackupSubject, State},
+    volumes::operations::{backups, default_backups, default_backups::DefaultBackup},
+};
+use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};
+use muster_types::{
+    backup::{RESTORED, Retention, StoreLocation},
+    consent::{Loss, LossKind},
+    parse::QuotedInput,
+    schedule::{Schedule, TIME_ZONE_DEFAULT},
+    show,
+    time::Timestamp,
+    validate,
+};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{backup_status::BackupStatuses, rejected, store_keys, volume_name};
+use crate::{
+    api::{
+        common::{
+            changes,
+            request::{Repetition, RequestContext},
+        },
+        control::Control,
+    },
+    ca::backup_stores,
+    leader::operations::choice,
+    status,
+};
+
+/// Defaults for the backups of the cluster's state.
+const SCHEDULE_DEFAULT: &str = "0 * * * *";
+const KEEP_DEFAULT: &str = "hourly=24,daily=7,weekly=4";
+
+/// Maximum time for a store to serve a request. A person waits for the response.
+const ACCESS_MAX: Duration = Duration::from_secs(90);
+
+/// Maximum number of volumes in a message. The others are counted.
+const VOLUMES_SHOWN_MAX: usize = 4;
+
+/// Bounds of a password's length in characters.
+pub(super) const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
+
+/// The repositories from before a rotation of keys have the same URL as the later ones.
+fn check_unique(
+    state: &State,
+    store: &BackupStore,
+    conflicts: impl Fn(&BackupStore) -> bool,
+) -> Result<(), Status> {
+    let location = StoreLocation::parse(&store.url);
+    let mut others = state.operations().stores.values();
+    others
+        .find(|other| {
+            other.name != store.name
+                && conflicts(other)
+                && StoreLocation::parse(&other.url) == location
+        })
+        .map_or(Ok(()), |other| {
+            Err(Status::already_exists(format!(
+                "store {} has this URL already; use that store, or choose another directory",
+                other.name
+            )))
+        })
+}
+
+impl Control {
+    pub(super) async fn put_store(
+        &self,
+        context: RequestContext,
+        request: v1::PutBackupStoreRequest,
+    ) -> Result<v1::PutBackupStoreResponse, Status> {
+        let is_update = request.is_update;
+        let replaces_original = request.replaces_original;
+        let mut warnings = Vec::new();
+        if let Repetition::New(mut store) = self.inspect(context.first(), |state| {
+            self.requested_store(state, request)
+        })? {
+            if store.successor.is_none() {
+                self.handle.replica.read(|state| {
+                    check_unique(state, &store, |other| {
+                        !other.is_read_only && !store.is_read_only
+                    })
+                })?;
+            }
+            // This is the way past a store that cannot be reached.
+            let only_stops_writes = self.handle.replica.read(|state| {
+                state
+                    .operations()
+                    .stores
+                    .get(&store.name)
+                    .is_some_and(|before| {
+                        !before.is_read_only
+                            && store
+                                == BackupStore {
+                                    is_read_only: true,
+                                    ..before.clone()
+                                }
+                    })
+            });
+            let found = if only_stops_writes {
+                None
+            } else {
+                self.find_keys(&mut store).await?
+            };
+            let is_empty = found.is_none();
+            let states = found.unwrap_or_default();
+            self.handle.replica.read(|state| {
+                check_unique(state, &store, |other| {
+                    other.key_directory == store.key_directory
+                })
+            })?;
+            if store.is_read_only && is_empty && !is_update {
+                return Err(Status::failed_precondition(format!(
+                    "{} has no backups to read; check the URL, or leave out --read-only",
+                    store.url
+                )));
+            }
+            let mut losses = Vec::new();
+            self.handle.replica.read(|state| {
+                let before = state.operations().stores.get(&store.name);
+                let is_new = before.is_none_or(|before| before.url != store.url);
+                store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
+                if let Some(before) = before.filter(|_| is_empty) {
+                    losses.extend(of_move_to_empty_place(before, &store));
+                    warnings.extend(of_unchecked_password(before, &store));
+                }
+                if !store.is_read_only {
+                    warnings.extend(of_other_cluster(state, &store, &states));
+                    if is_new {
+                        warnings.extend(of_inherited_store(&store));
+                    }
+                }
+            });
+            warnings.extend(changes::require_consent(losses)?);
+            // Even the check for write access would write to the store of an original.
+            if !store.is_read_only
+                && !store.is_inherited
+                && self
+                    .access_store(&store, &[], Action::Prepare, "")
+                    .await?
+                    .is_local
+            {
+                warnings.push(format!(
+                    "{} is on a disk of the leader's host, and is lost with it; use S3, or a \
+                     network file system that every node mounts",
+                    store.url
+                ));
+            }
+            self.propose_operation(context, OperationCommand::PutStore { store, is_update })
+                .await?;
+        }
+        Ok(v1::PutBackupStoreResponse { warnings })
+    }
+
+    fn requested_store(
+        &self,
+        state: &State,
+        request: v1::PutBackupStoreRequest,
+    ) -> Result<BackupStore, Status> {
+        let name = request.name;
+        if validate::service_name(&name).is_err() {
+            return Err(Status::invalid_argument(format!(
+                "a store cannot be called {}; use up to 63 letters, digits, - and _",
+                QuotedInput(&name)
+            )));
+        }
+        let before = match (state.operations().stores.get(&name), request.is_update) {
+            (Some(_), false) => return Err(rejected(OperationError::StoreExists(name))),
+            (None, true) => return Err(rejected(OperationError::NoStore(name))),
+            (before, _) => before,
+        };
+        let url = request
+            .url
+            .or_else(|| Some(before?.url.clone()))
+            .unwrap_or_default();
+        let location = StoreLocation::parse(&url).map_err(Status::invalid_argument)?;
+        let credentials = credentials(&location, request.credentials, before)?;
+        let password = match (request.secrets, before) {
+            (None, Some(before)) => before.password.clone(),
+            // Its ciphertext records whether a former cluster key opens it.
+            (Some(secrets), Some(before))
+                if backup_stores::has_password(
+                    &self.handle.config.cluster_key,
+                    before,
+                    &secrets.password,
+                ) =>
+            {
+                before.password.clone()
+            }
+            (Some(secrets), _) if PASSWORD_CHARS.contains(&secrets.password.chars().count()) => {
+                backup_stores::seal(&self.handle.config.cluster_key, secrets.password.as_bytes())
+                    .map_err(Status::internal)?
+            }
+            (_, _) => {
+                return Err(Status::invalid_argument(
+                    "the password is too short or too long; use 12 to 1,024 characters",
+                ));
+            }
+        };
+        let cron = request
+            .schedule
+            .as_deref()
+            .unwrap_or(before.map_or(SCHEDULE_DEFAULT, |store| &store.schedule.cron));
+        let zone = request
+            .time_zone
+            .as_deref()
+            .unwrap_or(before.map_or(TIME_ZONE_DEFAULT, |store| &store.schedule.time_zone));
+        let keep = request.keep.or_else(|| Some(before?.keep.to_string()));
+        let was_inherited = before.is_some_and(|store| store.is_inherited);
+        let was_read_only = before.is_some_and(|store| store.is_read_only);
+        Ok(BackupStore {
+            is_read_only: request
+                .is_read_only
+                .unwrap_or(was_read_only && !(was_inherited && request.replaces_original)),
+            is_inherited: was_inherited && !request.replaces_original,
+            // At another URL, the store itself names its directory.
+            key_directory: before
+                .filter(|store| store.url == url || store.successor.is_some())
+                .map(|store| store.key_directory.clone())
+                .unwrap_or_default(),
+            successor: before.and_then(|store| store.successor.clone()),
+            name,
+            url,
+            credentials,
+            password,
+            schedule: Schedule::new(cron, zone).map_err(|error| status::malformed(&error))?,
+            keep: Retention::parse(keep.as_deref().unwrap_or(KEEP_DEFAULT))
+                .map_err(|error| status::malformed(&error))?,
+        })
+    }
+
+    pub(super) async fn remove_store(
+        &self,
+        context: RequestContext,
+        request: v1::DeleteBackupStoreRequest,
+    ) -> Result<v1::DeleteBackupStoreResponse, Status> {
+        let now = self.handle.platform.clock.now();
+        let replica = &self.handle.replica;
+        let loss = replica.read(|state| of_removal(state, &request.name, now));
+        changes::require_consent(loss)?;
+        self.propose_operation(
+            context,
+            OperationCommand::RemoveStore { name: request.name },
+        )
+        .await?;
+        Ok(v1::DeleteBackupStoreResponse {})
+    }
+
+    pub(super) fn stores(&self) -> v1::ListBackupStoresResponse {
+        self.handle.replica.read(|state| {
+            let statuses = BackupStatuses::new(state, self.handle.platform.clock.now());
+            let stores = state.operations().stores.values().map(|store| {
+                v1::list_backup_stores_response::Store {
+                    name: store.name.clone(),
+                    url: store.url.clone(),
+                    credentials: store.credentials.clone().unwrap_or_default(),
+                    is_read_only: store.is_read_only,
+                    is_inherited: store.is_inherited,
+                    key_directory: store.key_directory.clone(),
+                    state: statuses.of(&BackupSubject::State(store.name.clone())),
+                }
+            });
+            let original = state.operations().original.as_ref();
+            v1::ListBackupStoresResponse {
+                stores: stores.collect(),
+                avoids_shared_storage: original.is_some_and(|original| !original.shared.is_empty()),
+                is_confined: state.is_confined(),
+            }
+        })
+    }
+
+    pub(super) async fn backups(
+        &self,
+        request: v1::ListBackupsRequest,
+    ) -> Result<v1::ListBackupsResponse, Status> {
+        let name = self
+            .handle
+            .replica
+            .read(|state| volume_name(state, request.name));
+        let store = self.store_of(&name, &request.store)?;
+        let volumes = std::slice::from_ref(&name);
+        let listed = self.list_backups_in(&store, volumes, "").await?;
+        let mut response = self.former_backups(&store, &name).await;
+        if listed.backups.is_empty()
+            && response == v1::ListBackupsResponse::default()
+            && listed.error.is_empty()
+            && self
+                .handle
+                .replica
+                .read(|state| state.volumes().get(&name).is_none())
+        {
+            return Err(Status::not_found(format!(
+                "there is no pinned volume {name}, and store {} has no backup of one; \
+                 `muster volume ls` lists the volumes",
+                store.name
+            )));
+        }
+
+        response.repository = for_restic(&store, &name);
+        response
+            .warnings
+            .extend(store_keys::outdated(&store, &listed));
+        response
+            .warnings
+            .extend((!listed.error.is_empty()).then(|| {
+                format!(
+                    "{}; put an intact copy in its place, or delete it",
+                    listed.error
+                )
+            }));
+        response.backups.extend(listed.backups);
+        Ok(response)
+    }
+
+    pub(super) fn store_of(&self, volume: &str, named: &str) -> Result<BackupStore, Status> {
+        validate::volume_or_path(volume).map_err(|error| status::malformed(&error))?;
+        let subject = BackupSubject::Volume(volume.to_owned());
+        self.handle
+            .replica
+            .read(|state| chosen(state, &subject, named).cloned())
+    }
+
+    /// Lists the backups of volumes, which need not exist. With an id, it lists only that one of the first.
+    pub(super) async fn list_backups_in(
+        &self,
+        store: &BackupStore,
+        volumes: &[String],
+        backup_id: &str,
+    ) -> Result<v1::VolumeJobStatus, Status> {
+        let mut listed = self
+            .access_store(store, volumes, Action::List, backup_id)
+            .await?;
+        self.handle
+            .replica
+            .read(|state| choice::add_origins(state, volumes, &mut listed));
+        Ok(listed)
+    }
+
+    pub(super) async fn access_store(
+        &self,
+        store: &BackupStore,
+        volumes: &[String],
+        action: Action,
+        backup_id: &str,
+    ) -> Result<v1::VolumeJobStatus, Status> {
+        let config = &self.handle.config;
+        let volume = volumes.first();
+        let job_of = |volume: Option<&String>| {
+            let repository = self.handle.replica.read(|state| {
+                backup_stores::repository(
+                    state,
+                    &config.cluster_key,
+                    store,
+                    volume.map(String::as_str),
+                    None,
+                )
+            });
+            let repository = Some(v1::BackupRepository {
+                tries_newest_keys: volume.is_none() && store.successor.is_none(),
+                ..repository.map_err(Status::failed_precondition)?
+            });
+            Ok::<_, Status>(v1::VolumeJob {
+                repository,
+                ..v1::VolumeJob::default()
+            })
+        };
+        let job = v1::VolumeJob {
+            action: action.into(),
+            parts: volumes
+                .iter()
+                .skip(1)
+                .map(Some)
+                .map(job_of)
+                .collect::<Result<_, _>>()?,
+            backup_id: backup_id.to_owned(),
+            ..job_of(volume)?
+        };
+        match timeout(ACCESS_MAX, config.preflight.access_store(job, Vec::new())).await {
+            Ok(status) if status.state() == JobState::Done => Ok(status),
+            Ok(status) if status.is_wrong_password && volume.is_none() => {
+                Err(Status::failed_precondition(format!(
+                    "{} has backups with another password; give it with --password-file, or \
+                     choose an empty place",
+                    store.url
+                )))
+            }
+            Ok(status) => Err(Status::failed_precondition(status.error)),
+            Err(_elapsed) => Err(Status::failed_precondition(format!(
+                "{} does not respond in time; check it from the leader's host",
+                store.url
+            ))),
+        }
+    }
+}
+
+pub(super) fn for_restic(store: &BackupStore, volume: &str) -> String {
+    let location = StoreLocation::parse(&store.place());
+    location
+        .map(|location| location.for_restic(&backup_stores::directory(volume)))
+        .unwrap_or_default()
+}
+
+fn credentials(
+    location: &StoreLocation,
+    given: Option<String>,
+    before: Option<&BackupStore>,
+) -> Result<Option<String>, Status> {
+    match (location, given) {
+        (StoreLocation::Directory(_), None) => Ok(None),
+        (StoreLocation::Directory(_), Some(_)) => Err(Status::invalid_argument(
+            "a directory needs no credentials; leave out --credentials",
+        )),
+        (StoreLocation::S3 { .. }, given) => given
+            .or_else(|| before?.credentials.clone())
+            .map(Some)
+            .ok_or_else(|| {
+                Status::invalid_argument(
+                    "S3 needs credentials; give --credentials with a secret that has \
+                 AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…",
+                )
+            }),
+    }
+}
+
+/// Returns whether this cluster was restored or recovered, and its original may have written these states.
+fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
+    let cluster = state.cluster().filter(|cluster| cluster.incarnation > 1);
+    cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
+}
+
+/// The cluster forgets its backups with the former URL.
+fn of_move_to_empty_place(before: &BackupStore, store: &BackupStore) -> Option<Loss> {
+    (before.url != store.url).then(|| {
+        let description = format!(
+            "store {} starts empty, and leaves its backups behind at {}; copy them to the new place first, or \
+             back up each volume afterwards and add the former place with --read-only",
+            store.name, before.url
+        );
+        Loss::new(LossKind::FewerBackups, description)
+    })
+}
+
+/// Returns the loss if the store is the last one for the default backups.
+fn of_removal(state: &State, store: &str, now: Timestamp) -> Option<Loss> {
+    let mut stores = state.operations().stores.values();
+    if stores.any(|other| other.name != store && !other.is_read_only) {
+        return None;
+    }
+    let mut defaults = default_backups::all(state, now);
+    defaults.retain(|_, default| *default != DefaultBackup::NoStore);
+    let names: Vec<String> = defaults.into_keys().collect();
+    (!names.is_empty()).then(|| {
+        let description = format!(
+            "the daily backups of {} end, because the cluster has no other store; add one first",
+            show::listed(&names, VOLUMES_SHOWN_MAX)
+        );
+        Loss::new(LossKind::FewerBackups, description)
+    })
+}
+
+/// Warns of an update that has found no backup to try its password on.
+fn of_unchecked_password(before: &BackupStore, store: &BackupStore) -> Option<String> {
+    (before.url == store.url && before.password != store.password).then(|| {
+        format!(
+            "{} has no backups, so the password may not be that of your earlier ones; if they \
+             are elsewhere, repeat the command with --url",
+            store.url
+        )
+    })
+}
+
+/// Warns of a store that gets no scheduled backups yet.
+fn of_inherited_store(store: &BackupStore) -> Option<String> {
+    let name = &store.name;
+    store.is_inherited.then(|| {
+        format!(
+            "this cluster was restored, and store {name} has backups of its original; it gets no \
+             scheduled ones until you run `muster backup-store update --replace-original {name}`"
+        )
+    })
+}
+
+/// Warns if the latest state in the store is that of another cluster, which may still write there.
+fn of_other_cluster(
+    state: &State,
+    store: &BackupStore,
+    states: &[v1::StoredBackup],
+) -> Option<String> {
+    let other = states.last()?.owner.split(RESTORED).next()?;
+    (state.cluster()?.id.to_string() != other).then(|| {
+        format!(
+            "{} has backups of cluster {other}; give each cluster a place of its own, or only \
+             restore from this one, with `muster backup-store update --read-only {}`",
+            store.url, store.name
+        )
+    })
+}
+
+/// Returns the named store, or else that of the policy, that of the last backup, or the only one.
+pub(super) fn chosen<'a>(
+    state: &'a State,
+    subject: &BackupSubject,
+    named: &str,
+) -> Result<&'a BackupStore, Status> {
+    let operations = state.operations();
+    let stores = &state.operations().stores;
+    let name = Some(named.to_owned())
+        .filter(|name| !name.is_empty())
+        .or_else(|| Some(backups::policies(state).remove(subject)?.0.store))
+        .filter(|name| !name.is_empty())
+        .or_else(|| {
+            let last = operations.record(subject)?.success.clone()?.1;
+            stores
+                .get(&last)
+                .and_then(|store| store.successor.clone())
+                .or(Some(last))
+        });
+    match (name, operations.only_store()) {
+        (Some(name), _) => stores
+            .get(&name)
+            .ok_or_else(|| rejected(OperationError::NoStore(name))),
+        (None, Some(only)) => Ok(only),
+        (None, None) if !stores.is_empty() => Err(Status::failed_precondition(
+            "the cluster has several backup stores; choose one with --store",
+        )),
+        (None, None) => Err(Status::failed_precondition(
+            "the cluster has no backup store; add one with `muster backup-store add`",
+        )),
+    }
+}
