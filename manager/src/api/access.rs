@@ -5,7 +5,7 @@ mod keys;
 mod settings;
 mod webhooks;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use muster_core::{
     command::{AccessCommand, Command},
@@ -14,7 +14,7 @@ use muster_core::{
 };
 use muster_proto::v1::{
     self,
-    access_server::{Access, AccessServer},
+    access_server::{self, AccessServer},
 };
 use muster_types::{
     access::{self, AccessRole, AccessToken, EVERY_STACK, Grant, LOGIN_VALIDITY, TokenKind},
@@ -31,8 +31,10 @@ use crate::{
         audit::UNKNOWN_CALLER,
         authorization::CallerName,
         common::request::{Repetition, RequestContext},
-        control::Control,
+        exposed_secrets::ExposedSecrets,
         forward::PassedOn,
+        routes::RoutesApi,
+        volumes::stores::BackupStores,
     },
     ca,
     handle::Handle,
@@ -42,16 +44,14 @@ use crate::{
 /// Maximum number of stacks of one token or webhook.
 const STACKS_MAX: usize = 100;
 
-impl PassedOn for AccessServer<Control> {
+impl PassedOn for AccessServer<AccessApi> {
     const REQUEST_BYTES_MAX: usize = 64 << 10;
 }
 
 impl Handle {
     #[must_use]
-    pub fn access(&self) -> AccessServer<Control> {
-        AccessServer::new(Control {
-            handle: self.clone(),
-        })
+    pub fn access(&self) -> AccessServer<AccessApi> {
+        AccessServer::new(AccessApi::new(&Arc::new(self.clone())))
     }
 }
 
@@ -101,14 +101,32 @@ fn caller<T>(request: &Request<T>) -> (String, AccessRole, Vec<String>) {
     }
 }
 
-impl Control {
+/// Serves the calls about tokens, grants, webhooks and the rotation of keys.
+#[derive(Debug)]
+pub struct AccessApi {
+    handle: Arc<Handle>,
+    exposed_secrets: ExposedSecrets,
+    routes: RoutesApi,
+    stores: BackupStores,
+}
+
+impl AccessApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            exposed_secrets: ExposedSecrets::new(handle),
+            routes: RoutesApi::new(handle),
+            stores: BackupStores::new(handle),
+        }
+    }
+
     async fn change_access(
         &self,
         context: RequestContext,
         command: AccessCommand,
     ) -> RpcResult<v1::AccessChanged> {
         let command = Command::from(command);
-        self.propose(context.first(), command).await?;
+        self.handle.propose(context.first(), command).await?;
         Ok(Response::new(v1::AccessChanged {}))
     }
 
@@ -118,9 +136,9 @@ impl Control {
         request: Request<v1::AccessObjectName>,
         command: fn(TokenId) -> AccessCommand,
     ) -> RpcResult<v1::AccessChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let name = request.into_inner().name;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let find = |state: &State| {
             let is_named = |token: &&AccessToken| {
                 token.kind == TokenKind::Token && token.name == name || name.parse() == Ok(token.id)
@@ -130,7 +148,7 @@ impl Control {
                 .map(|token| token.id)
                 .ok_or_else(|| status::rejected(&AccessError::NoToken(name.clone()).into()))
         };
-        match self.inspect(context.first(), find)? {
+        match self.handle.inspect(context.first(), find)? {
             Repetition::New(id) => self.change_access(context, command(id)).await,
             Repetition::Done(_) => Ok(Response::new(v1::AccessChanged {})),
         }
@@ -143,7 +161,7 @@ impl Control {
         hash: &str,
         ttl: Option<Duration>,
     ) -> Result<Box<AccessToken>, Status> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let root = self
             .handle
             .replica
@@ -165,15 +183,10 @@ impl Control {
             session_length: None,
         }))
     }
-
-    pub(super) async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> RpcResult<T> {
-        self.up_to_date().await?;
-        Ok(Response::new(self.handle.replica.read(read)))
-    }
 }
 
 #[tonic::async_trait]
-impl Access for Control {
+impl access_server::Access for AccessApi {
     async fn get_access(
         &self,
         request: Request<v1::GetAccessRequest>,
@@ -183,22 +196,24 @@ impl Access for Control {
             .extensions()
             .get::<AccessToken>()
             .and_then(|token| token.expires_at);
-        self.read(|state| v1::GetAccessResponse {
-            caller,
-            role: v1::AccessRole::from(role).into(),
-            stacks,
-            settings: Some(settings::show(&state.access().settings, role)),
-            dashboard_url: muster_core::cluster::access::dashboard_url(state).unwrap_or_default(),
-            expires_at: expires_at.map(Timestamp::millis),
-        })
-        .await
+        self.handle
+            .read(|state| v1::GetAccessResponse {
+                caller,
+                role: v1::AccessRole::from(role).into(),
+                stacks,
+                settings: Some(settings::show(&state.access().settings, role)),
+                dashboard_url: muster_core::cluster::access::dashboard_url(state)
+                    .unwrap_or_default(),
+                expires_at: expires_at.map(Timestamp::millis),
+            })
+            .await
     }
 
     async fn update_access_settings(
         &self,
         request: Request<v1::AccessSettings>,
     ) -> RpcResult<v1::AccessChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let change = self.checked_access_change(request).await?;
         self.change_access(context, AccessCommand::Configure(change))
             .await
@@ -209,7 +224,7 @@ impl Access for Control {
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
         let (creator, ..) = caller(&request);
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let request = request.into_inner();
         let role = request.role().try_into().map_err(invalid)?;
         let ttl = request.ttl_ms.map(Duration::from_millis);
@@ -271,35 +286,36 @@ impl Access for Control {
         &self,
         _: Request<v1::ListTokensRequest>,
     ) -> RpcResult<v1::ListTokensResponse> {
-        self.read(|state| {
-            let used_at = self.handle.access.used_at.locked();
-            let now = self.handle.platform.clock.now();
-            let listed = state
-                .access()
-                .tokens
-                .values()
-                .filter(|token| token.kind == TokenKind::Token || !token.is_expired(now));
-            let tokens = listed.map(|token| v1::AccessToken {
-                id: token.id.to_string(),
-                name: token.name.clone(),
-                role: v1::AccessRole::from(token.role).into(),
-                stacks: token.stacks.iter().cloned().collect(),
-                created_at: token.created_at.millis(),
-                expires_at: token.expires_at.map(Timestamp::millis),
-                used_at: used_at
-                    .get(&token.id)
-                    .copied()
-                    .max(token.used_at)
-                    .map(Timestamp::millis),
-                created_by: token.created_by.clone(),
-                is_session: token.kind != TokenKind::Token,
-                is_suspended: state.access().suspended.contains(&token.id),
-            });
-            v1::ListTokensResponse {
-                tokens: tokens.collect(),
-            }
-        })
-        .await
+        self.handle
+            .read(|state| {
+                let used_at = self.handle.access.used_at.locked();
+                let now = self.handle.platform.clock.now();
+                let listed = state
+                    .access()
+                    .tokens
+                    .values()
+                    .filter(|token| token.kind == TokenKind::Token || !token.is_expired(now));
+                let tokens = listed.map(|token| v1::AccessToken {
+                    id: token.id.to_string(),
+                    name: token.name.clone(),
+                    role: v1::AccessRole::from(token.role).into(),
+                    stacks: token.stacks.iter().cloned().collect(),
+                    created_at: token.created_at.millis(),
+                    expires_at: token.expires_at.map(Timestamp::millis),
+                    used_at: used_at
+                        .get(&token.id)
+                        .copied()
+                        .max(token.used_at)
+                        .map(Timestamp::millis),
+                    created_by: token.created_by.clone(),
+                    is_session: token.kind != TokenKind::Token,
+                    is_suspended: state.access().suspended.contains(&token.id),
+                });
+                v1::ListTokensResponse {
+                    tokens: tokens.collect(),
+                }
+            })
+            .await
     }
 
     async fn remove_token(
@@ -322,7 +338,7 @@ impl Access for Control {
         &self,
         request: Request<v1::SecretHash>,
     ) -> RpcResult<v1::CreateTokenResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let mut token = self
             .new_token(
                 context,
@@ -376,7 +392,7 @@ impl Access for Control {
         let id = calling(&request, TokenKind::LoginCode)?.id;
         let hash = request.get_ref().hash.parse().map_err(invalid)?;
         self.change_access(
-            self.context(&request)?,
+            self.handle.context(&request)?,
             AccessCommand::OpenSession { id, hash },
         )
         .await
@@ -387,8 +403,11 @@ impl Access for Control {
         request: Request<v1::CloseSessionRequest>,
     ) -> RpcResult<v1::AccessChanged> {
         let id = calling(&request, TokenKind::Session)?.id;
-        self.change_access(self.context(&request)?, AccessCommand::RemoveToken { id })
-            .await
+        self.change_access(
+            self.handle.context(&request)?,
+            AccessCommand::RemoveToken { id },
+        )
+        .await
     }
 
     async fn rotate_keys(
@@ -403,30 +422,31 @@ impl Access for Control {
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::ListGrantsResponse> {
         let wanted = &request.get_ref().name;
-        self.read(|state| {
-            let stacks = state
-                .access()
-                .grants
-                .iter()
-                .filter(|(stack, _)| wanted.is_empty() || *stack == wanted);
-            let grants = stacks.flat_map(|(stack, grants)| {
-                grants.iter().map(|grant| v1::StackGrant {
-                    stack: stack.clone(),
-                    ..grant.into()
-                })
-            });
-            v1::ListGrantsResponse {
-                grants: grants.collect(),
-            }
-        })
-        .await
+        self.handle
+            .read(|state| {
+                let stacks = state
+                    .access()
+                    .grants
+                    .iter()
+                    .filter(|(stack, _)| wanted.is_empty() || *stack == wanted);
+                let grants = stacks.flat_map(|(stack, grants)| {
+                    grants.iter().map(|grant| v1::StackGrant {
+                        stack: stack.clone(),
+                        ..grant.into()
+                    })
+                });
+                v1::ListGrantsResponse {
+                    grants: grants.collect(),
+                }
+            })
+            .await
     }
 
     async fn update_grants(
         &self,
         request: Request<v1::UpdateGrantsRequest>,
     ) -> RpcResult<v1::AccessChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let v1::UpdateGrantsRequest {
             stack,
             grants,
@@ -452,7 +472,7 @@ impl Access for Control {
     }
 
     async fn add_webhook(&self, request: Request<v1::Webhook>) -> RpcResult<v1::AccessChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         self.change_access(context, self.new_webhook(request.into_inner()).await?)
             .await
     }
@@ -461,7 +481,7 @@ impl Access for Control {
         &self,
         request: Request<v1::MuteWebhookRequest>,
     ) -> RpcResult<v1::AccessChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         self.change_access(context, self.silence(request.into_inner()).await?)
             .await
     }
@@ -470,7 +490,8 @@ impl Access for Control {
         &self,
         _: Request<v1::ListWebhooksRequest>,
     ) -> RpcResult<v1::ListWebhooksResponse> {
-        self.read(|state| webhooks::list(state, self.handle.platform.clock.now()))
+        self.handle
+            .read(|state| webhooks::list(state, self.handle.platform.clock.now()))
             .await
     }
 
@@ -480,7 +501,7 @@ impl Access for Control {
     ) -> RpcResult<v1::AccessChanged> {
         let name = access::check_name(&request.get_ref().name).map_err(invalid)?;
         self.change_access(
-            self.context(&request)?,
+            self.handle.context(&request)?,
             AccessCommand::RemoveWebhook { name },
         )
         .await
@@ -490,7 +511,7 @@ impl Access for Control {
         &self,
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::AccessChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let name = request.into_inner().name;
         self.change_access(context, self.post_test(name).await?)
             .await

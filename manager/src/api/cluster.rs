@@ -5,23 +5,41 @@ mod lock;
 mod rebalance;
 mod trust;
 
+use std::sync::Arc;
+
 use muster_core::{command::Command, state::State};
 use muster_proto::v1;
 use muster_types::{cluster::ClusterSpec, validate, version::Version};
-use tonic::Status;
+use tonic::{Response, Status};
 
 use crate::{
     api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
+        RpcResult,
+        common::{
+            listing,
+            request::{Repetition, RequestContext},
+        },
         networks,
     },
+    handle::Handle,
     replica::current_call,
     status,
 };
 
-impl Control {
-    pub(super) async fn change_cluster(
+/// Serves the calls about the cluster as a whole: its settings, join tokens, lock, backup and balance.
+#[derive(Debug)]
+pub(super) struct ClusterApi {
+    handle: Arc<Handle>,
+}
+
+impl ClusterApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
+    pub(super) async fn update(
         &self,
         context: RequestContext,
         request: v1::UpdateClusterRequest,
@@ -45,7 +63,7 @@ impl Control {
         let are_backups_optional = wire.are_backups_optional;
         let mut spec = ClusterSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::cluster_spec(&spec).map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let pool = spec.address_pool;
         let hosts = self.handle.sessions.networking();
         let check = |state: &State| {
@@ -61,7 +79,7 @@ impl Control {
                 .map(|cluster| cluster.spec.clone())
                 .unwrap_or_default())
         };
-        let version = match self.inspect(context.first(), check)? {
+        let version = match self.handle.inspect(context.first(), check)? {
             Repetition::Done(version) => version,
             Repetition::New(current) => {
                 if keeps_required {
@@ -80,17 +98,27 @@ impl Control {
                     are_backups_optional.unwrap_or(current.are_backups_optional);
                 current_call::describe(changed_settings(&current, &spec));
                 let version = Version(request.version);
-                self.propose(
-                    context.first(),
-                    Command::UpdateCluster {
-                        version,
-                        spec: Box::new(spec),
-                    },
-                )
-                .await?
+                self.handle
+                    .propose(
+                        context.first(),
+                        Command::UpdateCluster {
+                            version,
+                            spec: Box::new(spec),
+                        },
+                    )
+                    .await?
             }
         };
         Ok(v1::UpdateClusterResponse { version: version.0 })
+    }
+
+    pub(super) async fn get(&self) -> RpcResult<v1::GetClusterResponse> {
+        self.handle.up_to_date().await?;
+        let down = self.handle.leases.down_now();
+        self.handle
+            .replica
+            .read(|state| listing::cluster(state, &down))
+            .map(Response::new)
     }
 }
 

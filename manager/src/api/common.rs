@@ -9,4 +9,5 @@ pub(super) mod lookup;
 pub(super) mod request;
 
 mod node_queries;
+mod node_states;
 mod replica;

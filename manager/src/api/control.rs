@@ -1,28 +1,53 @@
-//! The Control service for users: handlers that convert a request, call the replica and convert the
-//! respond.
-//!
-//! Served on the daemon's local socket. Reads wait for a read index, so they see everything
-//! that was acknowledged before. The read that prepares a change at a given version may skip it,
-//! because `apply` checks the version again. This module makes no decisions.
-//! [`muster_types::validate`] checks a spec, [`admission`] checks it where this host must be queried,
-//! [`muster_core::admission`] judges each change, and [`muster_core::apply`] has the final word.
+//! The Control service, which has the calls about services, nodes, networks, files and the cluster. It only
+//! dispatches: each call goes to the type for its subject.
+
+use std::sync::Arc;
 
 use muster_core::command::RolloutControl;
 use muster_proto::v1::{self, control_server};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::{
     api::{
-        RpcResult, Streamed,
-        common::{listing, lookup},
-        logs,
+        RpcResult, Streamed, cluster::ClusterApi, files::FilesApi, host_loss::LossChecks,
+        networks::NetworksApi, nodes::NodesApi, preview::PreviewApi, problems::ProblemsApi,
+        registry_credentials::RegistryCredentialsApi, services::ServicesApi, watch::WatchApi,
     },
     handle::Handle,
 };
 
-#[derive(Clone, Debug)]
+/// Passes each call of the Control service to the type for its subject.
+#[derive(Debug)]
 pub struct Control {
-    pub(super) handle: Handle,
+    handle: Arc<Handle>,
+    cluster: ClusterApi,
+    files: FilesApi,
+    loss_checks: LossChecks,
+    networks: NetworksApi,
+    nodes: NodesApi,
+    previews: PreviewApi,
+    problems: ProblemsApi,
+    registry_credentials: RegistryCredentialsApi,
+    services: ServicesApi,
+    watches: WatchApi,
+}
+
+impl Control {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            cluster: ClusterApi::new(handle),
+            files: FilesApi::new(handle),
+            loss_checks: LossChecks::new(handle),
+            networks: NetworksApi::new(handle),
+            nodes: NodesApi::new(handle),
+            previews: PreviewApi::new(handle),
+            problems: ProblemsApi::new(handle),
+            registry_credentials: RegistryCredentialsApi::new(handle),
+            services: ServicesApi::new(handle),
+            watches: WatchApi::new(handle),
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -31,8 +56,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        let context = self.context(&request)?;
-        self.create(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.services
+            .create(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -41,8 +67,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let context = self.context(&request)?;
-        self.update(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.services
+            .update(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -51,8 +78,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let context = self.context(&request)?;
-        self.rollback(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.services
+            .rollback(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -61,22 +89,25 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::PreviewServicesRequest>,
     ) -> RpcResult<v1::PreviewResponse> {
-        self.simulate_services(request.into_inner().requests).await
+        self.previews
+            .simulate_services(request.into_inner().requests)
+            .await
     }
 
     async fn preview_node(
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> RpcResult<v1::PreviewResponse> {
-        self.simulate_node(request.into_inner()).await
+        self.previews.simulate_node(request.into_inner()).await
     }
 
     async fn pause_rollout(
         &self,
         request: Request<v1::SteerRolloutRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let context = self.context(&request)?;
-        self.steer(context, request.into_inner(), RolloutControl::Pause)
+        let context = self.handle.context(&request)?;
+        self.services
+            .steer(context, request.into_inner(), RolloutControl::Pause)
             .await
             .map(Response::new)
     }
@@ -85,8 +116,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::SteerRolloutRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let context = self.context(&request)?;
-        self.steer(context, request.into_inner(), RolloutControl::Resume)
+        let context = self.handle.context(&request)?;
+        self.services
+            .steer(context, request.into_inner(), RolloutControl::Resume)
             .await
             .map(Response::new)
     }
@@ -95,8 +127,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::SteerRolloutRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let context = self.context(&request)?;
-        self.steer(context, request.into_inner(), RolloutControl::Promote)
+        let context = self.handle.context(&request)?;
+        self.services
+            .steer(context, request.into_inner(), RolloutControl::Promote)
             .await
             .map(Response::new)
     }
@@ -105,8 +138,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RemoveServiceRequest>,
     ) -> RpcResult<v1::RemoveServiceResponse> {
-        let context = self.context(&request)?;
-        self.remove(context, &request.into_inner().id)
+        let context = self.handle.context(&request)?;
+        self.services
+            .remove(context, &request.into_inner().id)
             .await
             .map(Response::new)
     }
@@ -115,29 +149,14 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::GetServiceRequest>,
     ) -> RpcResult<v1::GetServiceResponse> {
-        self.up_to_date().await?;
-        let closed = self.handle.closed_ports();
-        let down = self.handle.leases.down_now();
-        let wanted = request.into_inner().service;
-        let service = self
-            .handle
-            .replica
-            .read(|state| listing::service(state, &closed, &down, &wanted))?;
-        Ok(Response::new(service))
+        self.services.get(request).await
     }
 
     async fn list_services(
         &self,
         _request: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesResponse> {
-        self.up_to_date().await?;
-        let closed = self.handle.closed_ports();
-        let down = self.handle.leases.down_now();
-        let services = self
-            .handle
-            .replica
-            .read(|state| listing::services(state, &closed, &down));
-        Ok(Response::new(v1::ListServicesResponse { services }))
+        self.services.list().await
     }
 
     type WatchServiceStream = Streamed<v1::WatchServiceResponse>;
@@ -147,7 +166,7 @@ impl control_server::Control for Control {
         request: Request<v1::WatchServiceRequest>,
     ) -> RpcResult<Self::WatchServiceStream> {
         Ok(Response::new(
-            self.follow_service(request.into_inner()).await?,
+            self.watches.follow_service(request.into_inner()).await?,
         ))
     }
 
@@ -157,7 +176,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::WatchNodeRequest>,
     ) -> RpcResult<Self::WatchNodeStream> {
-        Ok(Response::new(self.follow_node(request.into_inner()).await?))
+        Ok(Response::new(
+            self.watches.follow_node(request.into_inner()).await?,
+        ))
     }
 
     type WatchMovesStream = Streamed<v1::WatchMovesResponse>;
@@ -167,7 +188,7 @@ impl control_server::Control for Control {
         request: Request<v1::WatchMovesRequest>,
     ) -> RpcResult<Self::WatchMovesStream> {
         Ok(Response::new(
-            self.follow_moves(request.into_inner()).await?,
+            self.watches.follow_moves(request.into_inner()).await?,
         ))
     }
 
@@ -175,14 +196,7 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::ListTasksRequest>,
     ) -> RpcResult<v1::ListTasksResponse> {
-        self.up_to_date().await?;
-        let wanted = request.into_inner();
-        let down = self.handle.leases.down_now();
-        let tasks = self
-            .handle
-            .replica
-            .read(|state| listing::tasks(state, &down, &wanted))?;
-        Ok(Response::new(v1::ListTasksResponse { tasks }))
+        self.services.list_tasks(request).await
     }
 
     type ServiceLogsStream = Streamed<v1::LogLine>;
@@ -191,23 +205,16 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::ServiceLogsRequest>,
     ) -> RpcResult<Self::ServiceLogsStream> {
-        self.up_to_date().await?;
-        let wanted = request.into_inner();
-        let scope = self
-            .handle
-            .replica
-            .read(|state| lookup::log_scope(state, &wanted))?;
-        let place = self.handle.streams.admit()?;
-        let relay = logs::LogRelay::new(&self.handle, scope, &wanted, place);
-        Ok(Response::new(Box::pin(relay.stream())))
+        self.services.logs(request).await
     }
 
     async fn create_network(
         &self,
         request: Request<v1::CreateNetworkRequest>,
     ) -> RpcResult<v1::CreateNetworkResponse> {
-        let context = self.context(&request)?;
-        self.make_network(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.networks
+            .create(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -216,8 +223,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RemoveNetworkRequest>,
     ) -> RpcResult<v1::RemoveNetworkResponse> {
-        let context = self.context(&request)?;
-        self.delete_network(context, &request.into_inner().network)
+        let context = self.handle.context(&request)?;
+        self.networks
+            .remove(context, &request.into_inner().network)
             .await
             .map(Response::new)
     }
@@ -226,77 +234,78 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::GetNetworkRequest>,
     ) -> RpcResult<v1::GetNetworkResponse> {
-        self.show_network(&request.into_inner().network).await
+        self.networks.get(&request.into_inner().network).await
     }
 
     async fn list_networks(
         &self,
         _request: Request<v1::ListNetworksRequest>,
     ) -> RpcResult<v1::ListNetworksResponse> {
-        self.all_networks().await
+        self.networks.list().await
     }
 
     async fn create_file(
         &self,
         request: Request<v1::CreateFileRequest>,
     ) -> RpcResult<v1::CreateFileResponse> {
-        self.make_file(request).await
+        self.files.create(request).await
     }
 
     async fn update_file(
         &self,
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
-        self.change_file(request).await
+        self.files.update(request).await
     }
 
     async fn remove_file(
         &self,
         request: Request<v1::RemoveFileRequest>,
     ) -> RpcResult<v1::RemoveFileResponse> {
-        self.delete_file(request).await
+        self.files.remove(request).await
     }
 
     async fn get_file(
         &self,
         request: Request<v1::GetFileRequest>,
     ) -> RpcResult<v1::GetFileResponse> {
-        self.show_file(request.into_inner()).await
+        self.files.get(request.into_inner()).await
     }
 
     async fn list_files(
         &self,
         request: Request<v1::ListFilesRequest>,
     ) -> RpcResult<v1::ListFilesResponse> {
-        self.all_files(request.into_inner()).await
+        self.files.list(request.into_inner()).await
     }
 
     async fn store_login(
         &self,
         request: Request<v1::StoreLoginRequest>,
     ) -> RpcResult<v1::StoreLoginResponse> {
-        self.put_credentials(request).await
+        self.registry_credentials.store(request).await
     }
 
     async fn remove_login(
         &self,
         request: Request<v1::RemoveLoginRequest>,
     ) -> RpcResult<v1::RemoveLoginResponse> {
-        self.delete_credentials(request).await
+        self.registry_credentials.remove(request).await
     }
 
     async fn list_logins(
         &self,
         _request: Request<v1::ListLoginsRequest>,
     ) -> RpcResult<v1::ListLoginsResponse> {
-        self.all_credentials().await
+        self.registry_credentials.list().await
     }
 
     async fn check_cluster(
         &self,
         request: Request<v1::CheckClusterRequest>,
     ) -> RpcResult<v1::CheckClusterResponse> {
-        self.host_losses(request.into_inner())
+        self.loss_checks
+            .host_losses(request.into_inner())
             .await
             .map(Response::new)
     }
@@ -305,22 +314,23 @@ impl control_server::Control for Control {
         &self,
         _request: Request<v1::ListProblemsRequest>,
     ) -> RpcResult<v1::ListProblemsResponse> {
-        self.all_problems().await
+        self.problems.list().await
     }
 
     async fn get_node(
         &self,
         request: Request<v1::GetNodeRequest>,
     ) -> RpcResult<v1::GetNodeResponse> {
-        self.show_node(&request.into_inner().node).await
+        self.nodes.get(&request.into_inner().node).await
     }
 
     async fn update_node(
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> RpcResult<v1::UpdateNodeResponse> {
-        let context = self.context(&request)?;
-        self.change_node(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.nodes
+            .update(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -329,27 +339,23 @@ impl control_server::Control for Control {
         &self,
         _request: Request<v1::ListNodesRequest>,
     ) -> RpcResult<v1::ListNodesResponse> {
-        self.all_nodes().await
+        self.nodes.list().await
     }
 
     async fn get_cluster(
         &self,
         _request: Request<v1::GetClusterRequest>,
     ) -> RpcResult<v1::GetClusterResponse> {
-        self.up_to_date().await?;
-        let down = self.handle.leases.down_now();
-        self.handle
-            .replica
-            .read(|state| listing::cluster(state, &down))
-            .map(Response::new)
+        self.cluster.get().await
     }
 
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
-        let context = self.context(&request)?;
-        self.remove_member(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.nodes
+            .remove(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -358,8 +364,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::UpdateClusterRequest>,
     ) -> RpcResult<v1::UpdateClusterResponse> {
-        let context = self.context(&request)?;
-        self.change_cluster(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.cluster
+            .update(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -368,8 +375,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RebalanceRequest>,
     ) -> RpcResult<v1::RebalanceResponse> {
-        let context = self.context(&request)?;
-        self.even_out(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.cluster
+            .rebalance(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -378,8 +386,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::GetJoinTokenRequest>,
     ) -> RpcResult<v1::GetJoinTokenResponse> {
-        let context = self.context(&request)?;
-        self.join_token(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.cluster
+            .join_token(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -388,8 +397,9 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RotateCaRequest>,
     ) -> RpcResult<v1::RotateCaResponse> {
-        let context = self.context(&request)?;
-        self.rotate(context, request.into_inner())
+        let context = self.handle.context(&request)?;
+        self.cluster
+            .rotate_ca(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -398,12 +408,12 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::GetUnlockKeyRequest>,
     ) -> RpcResult<v1::GetUnlockKeyResponse> {
-        self.change_lock(request).await
+        self.cluster.change_lock(request).await
     }
 
     type BackupStream = Streamed<v1::BackupChunk>;
 
     async fn backup(&self, _request: Request<v1::BackupRequest>) -> RpcResult<Self::BackupStream> {
-        self.stream_backup().await.map(Response::new)
+        self.cluster.stream_backup().await.map(Response::new)
     }
 }

@@ -1,8 +1,15 @@
 //! Recognizes the content that a credential had before a rotation of the keys, whose return needs consent (ADR 41).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use muster_core::{admission::change::Change, cluster::keys::ExposedKind, state::State};
+use muster_core::{
+    admission::change::Change,
+    cluster::keys::{self, ExposedKind},
+    state::State,
+};
 use muster_proto::v1;
 use muster_types::{
     consent::{Loss, LossKind},
@@ -13,8 +20,8 @@ use muster_types::{
 };
 
 use crate::{
-    api::control::Control,
     ca::{files, registry_credentials, routes},
+    handle::Handle,
     replica::current_call,
 };
 
@@ -37,7 +44,19 @@ impl UserCredential {
     }
 }
 
-impl Control {
+/// Finds the credentials whose content was known under a former cluster key.
+#[derive(Debug)]
+pub(super) struct ExposedSecrets {
+    handle: Arc<Handle>,
+}
+
+impl ExposedSecrets {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     /// Decrypts the credentials. Secrets and configs, which can be large, only if their kind is wanted.
     pub(super) fn user_credentials<'a>(
         &'a self,
@@ -174,6 +193,42 @@ impl Control {
                 files::open(&self.handle.config.cluster_key, pin, sealed)
                     .is_ok_and(|former| former.trim_ascii() == content.trim_ascii())
             })
+    }
+
+    pub(super) fn exposed(
+        &self,
+        state: &State,
+        is_wanted: fn(ExposedKind) -> bool,
+    ) -> Vec<(ExposedKind, String)> {
+        let known = state.keys();
+        let mut all = keys::exposed(state, self.handle.platform.clock.now());
+        let returned = self.user_credentials(state, is_wanted).filter(|one| {
+            one.key == known.current() && self.is_exposed_content(state, &one.content)
+        });
+        for secret in returned.map(|one| (one.kind, one.name)) {
+            if !all.contains(&secret) {
+                all.push(secret);
+            }
+        }
+        all.retain(|(kind, _)| is_wanted(*kind));
+        all
+    }
+
+    /// Leaves out configs, which are mostly public, and the entries that stay listed whatever the user does.
+    pub(super) fn exposed_credentials(&self, state: &State) -> u32 {
+        use ExposedKind::{
+            AcmeBinding, LogSink, OwnCertificate, Registry, Secret, ServiceRegistry,
+        };
+        if state.keys().finished_at.is_none() {
+            return 0;
+        }
+        let counted = self.exposed(state, |kind| {
+            matches!(
+                kind,
+                Secret | Registry | ServiceRegistry | OwnCertificate | AcmeBinding | LogSink
+            )
+        });
+        u32::try_from(counted.len()).unwrap_or(u32::MAX)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Secrets and configs: creation, new revisions, removal and display. Content is encrypted before it
 //! is proposed, and only configs are shown.
 
+use std::sync::Arc;
+
 use muster_core::{
     admission::change::Change, apply, command::Command, rejection::Rejection, state::State,
 };
@@ -22,9 +24,11 @@ use crate::{
             lookup,
             request::Repetition,
         },
-        control::Control,
+        exposed_secrets::ExposedSecrets,
+        image_declarations::ImageInspector,
     },
     ca::{SealError, files},
+    handle::Handle,
     status,
 };
 
@@ -51,12 +55,28 @@ pub(super) fn broken(error: &SealError) -> Status {
     Status::internal(error.to_string())
 }
 
-impl Control {
-    pub(super) async fn make_file(
+/// Serves the calls about secrets and configs.
+#[derive(Debug)]
+pub(super) struct FilesApi {
+    handle: Arc<Handle>,
+    exposed_secrets: ExposedSecrets,
+    image_inspector: ImageInspector,
+}
+
+impl FilesApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            exposed_secrets: ExposedSecrets::new(handle),
+            image_inspector: ImageInspector::new(handle),
+        }
+    }
+
+    pub(super) async fn create(
         &self,
         request: Request<v1::CreateFileRequest>,
     ) -> RpcResult<v1::CreateFileResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let v1::CreateFileRequest { spec, content } = request.into_inner();
         let spec = spec
             .ok_or_else(|| Status::invalid_argument("the request has no spec; send one"))
@@ -71,33 +91,37 @@ impl Control {
         let key = &self.handle.config.cluster_key;
         let content = files::seal(key, pin, &content.bytes).map_err(|error| broken(&error))?;
         let spec = Box::new(spec);
-        self.propose(context.first(), Command::CreateFile { id, spec, content })
+        self.handle
+            .propose(context.first(), Command::CreateFile { id, spec, content })
             .await?;
         Ok(Response::new(v1::CreateFileResponse { id: id.to_string() }))
     }
 
-    pub(super) async fn change_file(
+    pub(super) async fn update(
         &self,
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let request = request.into_inner();
         let kind = kind(request.kind)?;
         let wanted = request.file.clone();
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let inspect = |state: &State| lookup::file(state, kind, &wanted).cloned();
         let mut warnings = Vec::new();
-        let version = match self.inspect(context.first(), inspect)? {
+        let version = match self.handle.inspect(context.first(), inspect)? {
             Repetition::Done(version) => version,
             Repetition::New(file) => {
                 let command = self.admit_file_update(&file, &request)?;
                 let replica = &self.handle.replica;
                 let change = replica.read(|state| Change::of_command(state, &command));
-                let mut remarks = Remarks::of_losses(self.losses_in_containers(&change).await);
-                remarks.losses.extend(self.content_loss(&file, &request));
+                let mut remarks =
+                    Remarks::of_losses(self.image_inspector.losses_in_containers(&change).await);
+                remarks
+                    .losses
+                    .extend(self.exposed_secrets.content_loss(&file, &request));
                 warnings
                     .extend(replica.read(|state| changes::admit(state, &change, &[], remarks))?);
-                self.propose(context.first(), command).await?
+                self.handle.propose(context.first(), command).await?
             }
         };
         self.handle.replica.read(|state| {
@@ -176,32 +200,29 @@ impl Control {
         files::open(&self.handle.config.cluster_key, newest, sealed).map_err(|error| broken(&error))
     }
 
-    pub(super) async fn delete_file(
+    pub(super) async fn remove(
         &self,
         request: Request<v1::RemoveFileRequest>,
     ) -> RpcResult<v1::RemoveFileResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let request = request.into_inner();
         let kind = kind(request.kind)?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let inspect = |state: &State| {
             let id = lookup::file(state, kind, &request.file)?.id;
             let command = Command::RemoveFile { id };
             apply::check_removal(state, &command).map_err(|why| status::rejected(&why))?;
             Ok(command)
         };
-        if let Repetition::New(command) = self.inspect(context.first(), inspect)? {
-            self.propose(context.first(), command).await?;
+        if let Repetition::New(command) = self.handle.inspect(context.first(), inspect)? {
+            self.handle.propose(context.first(), command).await?;
         }
         Ok(Response::new(v1::RemoveFileResponse {}))
     }
 
-    pub(super) async fn show_file(
-        &self,
-        request: v1::GetFileRequest,
-    ) -> RpcResult<v1::GetFileResponse> {
+    pub(super) async fn get(&self, request: v1::GetFileRequest) -> RpcResult<v1::GetFileResponse> {
         let kind = kind(request.kind)?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let (file, uses) = self.handle.replica.read(|state| {
             let file = lookup::file(state, kind, &request.file)?;
             let uses = state.services().filter_map(|service| {
@@ -225,12 +246,12 @@ impl Control {
         }))
     }
 
-    pub(super) async fn all_files(
+    pub(super) async fn list(
         &self,
         request: v1::ListFilesRequest,
     ) -> RpcResult<v1::ListFilesResponse> {
         let kind = kind(request.kind)?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let files = |state: &State| state.files_of(kind).map(Into::into).collect();
         let files = self.handle.replica.read(files);
         Ok(Response::new(v1::ListFilesResponse { files }))

@@ -1,5 +1,7 @@
 //! `cluster check`: collects what the core cannot know, and runs its check on another thread.
 
+pub(super) mod simulation;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -12,7 +14,6 @@ use muster_core::{
         host_loss,
         host_loss::{HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome},
         liveness::ClusterView,
-        problems::ManagerHealth,
     },
     command::Command,
     state::State,
@@ -32,7 +33,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::{api::control::Control, names::NodeNames, status};
+use crate::{handle::Handle, names::NodeNames, status};
 
 /// Maximum number of requests about images in one check, and the time for their responses. Other images stay unknown.
 const IMAGE_QUERIES_MAX: usize = 1_000;
@@ -55,7 +56,19 @@ pub(super) async fn commit<T>(
     proposal.await.inspect(|_| *is_in_doubt = false)
 }
 
-impl Control {
+/// Checks what the loss of a host would do, for `cluster check` and for `survives-host-loss`.
+#[derive(Debug)]
+pub(super) struct LossChecks {
+    handle: Arc<Handle>,
+}
+
+impl LossChecks {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     pub(super) async fn host_losses(
         &self,
         request: v1::CheckClusterRequest,
@@ -64,9 +77,9 @@ impl Control {
         let by = by.transpose().map_err(|error| status::malformed(&error))?;
         // The quick check follows the list of problems, which has waited for the probes.
         let state = if request.is_quick {
-            self.state_with_known_nodes().await?
+            self.handle.state_with_known_nodes().await?
         } else {
-            self.state_with_probed_nodes().await?
+            self.handle.state_with_probed_nodes().await?
         };
         if let Some(by) = by.as_ref().filter(|by| !host_loss::can_group(&state, by)) {
             return Err(Status::failed_precondition(format!(
@@ -76,7 +89,7 @@ impl Control {
         let query = LossQuery {
             by,
             is_quick: request.is_quick,
-            voters: self.voters(),
+            voters: self.handle.voters(),
             unprobed: self.handle.unprobed(&state),
             images: BTreeMap::new(),
         };
@@ -102,21 +115,13 @@ impl Control {
         })
     }
 
-    /// Returns the managers with a vote, and whether each of them works.
-    pub(super) fn voters(&self) -> BTreeMap<NodeId, bool> {
-        let voters = self.handle.voter_health().into_iter();
-        voters
-            .map(|(node, health)| (node, health == ManagerHealth::Working))
-            .collect()
-    }
-
     /// Returns the problems of `survives-host-loss`.
     pub(super) async fn loss_problems(&self, state: &Arc<State>) -> Result<Vec<Problem>, Status> {
         if !host_loss::is_required(state) {
             return Ok(Vec::new());
         }
         let query = LossQuery {
-            voters: self.voters(),
+            voters: self.handle.voters(),
             ..LossQuery::default()
         };
         let losses = self.check_with_images(state, query).await?;
@@ -155,7 +160,7 @@ impl Control {
         if !self.handle.replica.read(host_loss::is_required) {
             return Ok(None);
         }
-        self.state_with_known_nodes().await?;
+        self.handle.state_with_known_nodes().await?;
         self.await_turn().await
     }
 
@@ -239,8 +244,11 @@ impl Control {
             for node in state.nodes().take(most - queries.len()) {
                 queries.push(async move {
                     let request = Request::InspectImage(Box::new(image.into()));
-                    let response =
-                        timeout(IMAGE_QUERY_TIMEOUT, self.query_node(node.id, &request)).await;
+                    let response = timeout(
+                        IMAGE_QUERY_TIMEOUT,
+                        self.handle.query_node(node.id, &request),
+                    )
+                    .await;
                     let has_it = response.ok()?.ok()?.image.is_some();
                     Some(
                         services

@@ -5,6 +5,8 @@
 
 mod image_volumes;
 
+use std::sync::Arc;
+
 use muster_proto::v1::{ImageDeclarations, volume_request::Request};
 use muster_types::{
     container::ContainerSpec, health::HealthPolicy, registry::RegistryCredentials,
@@ -12,9 +14,21 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::api::{common::admission::DeploymentNeeds, control::Control};
+use crate::{api::common::admission::DeploymentNeeds, handle::Handle};
 
-impl Control {
+/// Reads what an image declares, such as its volumes, and applies that to the specs of services.
+#[derive(Debug)]
+pub(super) struct ImageInspector {
+    handle: Arc<Handle>,
+}
+
+impl ImageInspector {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     /// Mounts a volume at each declared directory that has no mount. Returns a warning.
     pub(super) async fn follow_image(
         &self,
@@ -105,6 +119,7 @@ impl Control {
             ..ContainerSpec::new(&container.image)
         };
         let responses = self
+            .handle
             .query_nodes(&Request::InspectImage(Box::new((&only_image).into())))
             .await;
         let held = responses

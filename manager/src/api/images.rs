@@ -27,7 +27,7 @@ use tokio::{sync::Mutex, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    api::{RpcResult, Streamed, containers::explained, control::Control, forward::PassedOn},
+    api::{RpcResult, Streamed, containers::explained, forward::PassedOn},
     handle::Handle,
     leader::images::{digest, show},
     platform::connect::Connect,
@@ -40,7 +40,7 @@ const LOCATE_NODES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub struct ImageService {
-    control: Control,
+    handle: Handle,
     connect: Arc<dyn Connect>,
     /// Locked while blobs are removed at once.
     pushes: Mutex<removal::OpenPushes>,
@@ -55,9 +55,7 @@ impl Handle {
     pub fn images(&self, connect: Arc<dyn Connect>) -> Arc<ImageService> {
         let connect = self.platform.slowdown.adapt(connect);
         Arc::new(ImageService {
-            control: Control {
-                handle: self.clone(),
-            },
+            handle: self.clone(),
             connect,
             pushes: Mutex::default(),
         })
@@ -75,7 +73,7 @@ impl ImageService {
 
     /// Returns the image without holders.
     async fn admit(&self, request: &v1::PushRequest) -> Result<(Arc<State>, ClusterImage), Status> {
-        let handle = &self.control.handle;
+        let handle = &self.handle;
         let variants = request.variants.iter().cloned().map(ImageVariant::from);
         let mut variants: Vec<_> = variants.collect();
         variants.sort_by(|one, other| one.platform.cmp(&other.platform));
@@ -137,7 +135,7 @@ impl ClusterImages for ImageService {
     }
 
     async fn finish_push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::ClusterImage> {
-        let context = self.control.context(&request)?;
+        let context = self.handle.context(&request)?;
         let (state, mut image) = self.admit(request.get_ref()).await?;
         image.holders.insert(
             request
@@ -149,7 +147,7 @@ impl ClusterImages for ImageService {
         self.pushes.lock().await.begin(&image);
         let copies = self.replicate(&state, &image).await;
         // A fix has to be shipped also while the other nodes are down. They get the image when they return.
-        let down = self.control.handle.leases.down_now();
+        let down = self.handle.leases.down_now();
         let up = state.nodes().filter(|node| !down.contains(&node.id));
         if copies.holders.len() < up.count().clamp(1, 2) {
             let why = copies.failures.into_values().next();
@@ -162,7 +160,7 @@ impl ClusterImages for ImageService {
         image.size_bytes = copies.size_bytes;
         let shown = show(&state, &image);
         let command = Command::from(ImageCommand::Push(image));
-        self.control.propose(context.first(), command).await?;
+        self.handle.propose(context.first(), command).await?;
         self.pushes.lock().await.finish(&shown.digest);
         Ok(Response::new(shown))
     }
@@ -171,7 +169,7 @@ impl ClusterImages for ImageService {
         &self,
         _: Request<v1::ImageNames>,
     ) -> RpcResult<v1::ListClusterImagesResponse> {
-        self.control
+        self.handle
             .read(|state| {
                 let users = images::users(state);
                 let images = state.images().iter().rev().map(|image| v1::ClusterImage {
@@ -202,8 +200,8 @@ impl ClusterImages for ImageService {
         request: Request<v1::ImageNames>,
     ) -> RpcResult<v1::LocateImagesResponse> {
         let request = request.into_inner();
-        let state = self.control.handle.state().await?;
-        let down = self.control.handle.leases.down_now();
+        let state = self.handle.state().await?;
+        let down = self.handle.leases.down_now();
         let nodes = state
             .nodes()
             .filter(|node| !down.contains(&node.id))
@@ -260,7 +258,7 @@ impl ImageData for ImageService {
         &self,
         request: Request<Streaming<v1::BlobChunk>>,
     ) -> RpcResult<Self::PutBlobStream> {
-        let handle = &self.control.handle;
+        let handle = &self.handle;
         let mut chunks = request.into_inner();
         let place = handle.streams.admit()?;
         let first = chunks.message().await?.unwrap_or_default();
@@ -288,7 +286,7 @@ impl ImageData for ImageService {
 
     async fn find_image(&self, request: Request<v1::BlobRequest>) -> RpcResult<v1::ClusterImage> {
         let digest = request.into_inner().digest;
-        let found = self.control.handle.replica.read(|state| {
+        let found = self.handle.replica.read(|state| {
             Some(show(
                 state,
                 state

@@ -1,5 +1,7 @@
 //! The Jobs service: schedules, and the jobs of `service run`.
 
+use std::sync::Arc;
+
 use muster_core::{
     admission::{admit_run, change::Change},
     command::{Command, RunCommand},
@@ -9,7 +11,7 @@ use muster_core::{
 };
 use muster_proto::v1::{
     self,
-    jobs_server::{Jobs, JobsServer},
+    jobs_server::{self, JobsServer},
 };
 use muster_types::{
     id::ServiceId,
@@ -27,7 +29,6 @@ use crate::{
     api::{
         RpcResult,
         common::{changes, lookup, request::Repetition},
-        control::Control,
         forward::PassedOn,
     },
     handle::Handle,
@@ -35,16 +36,14 @@ use crate::{
     status,
 };
 
-impl PassedOn for JobsServer<Control> {
+impl PassedOn for JobsServer<JobsApi> {
     const REQUEST_BYTES_MAX: usize = 64 << 10;
 }
 
 impl Handle {
     #[must_use]
-    pub fn jobs(&self) -> JobsServer<Control> {
-        JobsServer::new(Control {
-            handle: self.clone(),
-        })
+    pub fn jobs(&self) -> JobsServer<JobsApi> {
+        JobsServer::new(JobsApi::new(&Arc::new(self.clone())))
     }
 }
 
@@ -113,13 +112,26 @@ fn with_command(mut spec: ServiceSpec, run: &v1::DetachedRun) -> Result<ServiceS
     Ok(spec)
 }
 
-impl Control {
+/// Serves the calls about scheduled jobs and single runs.
+#[derive(Debug)]
+pub struct JobsApi {
+    handle: Arc<Handle>,
+}
+
+impl JobsApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     async fn steer_job(
         &self,
         request: &Request<v1::JobRequest>,
         command: RunCommand,
     ) -> Result<(ServiceId, Version), Status> {
         let id = self
+            .handle
             .read(|state| {
                 lookup::service(state, &request.get_ref().service).map(|service| service.id)
             })
@@ -128,29 +140,34 @@ impl Control {
         let command = command.of(id);
         Ok((
             id,
-            self.propose(self.context(request)?.first(), command)
+            self.handle
+                .propose(self.handle.context(request)?.first(), command)
                 .await?,
         ))
     }
 }
 
 #[tonic::async_trait]
-impl Jobs for Control {
+impl jobs_server::Jobs for JobsApi {
     async fn list_jobs(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::ListJobsResponse> {
-        let jobs = self.read(|state| match request.get_ref().service.as_str() {
-            "" => Ok(state
-                .services()
-                .filter_map(|service| show(state, service, false))
-                .collect()),
-            wanted => {
-                let service = lookup::service(state, wanted)?;
-                show(state, service, true)
-                    .map(|job| vec![job])
-                    .ok_or_else(|| {
-                        status::rejected(&RunError::NoSchedule(service.spec.name.clone()).into())
-                    })
-            }
-        });
+        let jobs = self
+            .handle
+            .read(|state| match request.get_ref().service.as_str() {
+                "" => Ok(state
+                    .services()
+                    .filter_map(|service| show(state, service, false))
+                    .collect()),
+                wanted => {
+                    let service = lookup::service(state, wanted)?;
+                    show(state, service, true)
+                        .map(|job| vec![job])
+                        .ok_or_else(|| {
+                            status::rejected(
+                                &RunError::NoSchedule(service.spec.name.clone()).into(),
+                            )
+                        })
+                }
+            });
         Ok(Response::new(v1::ListJobsResponse {
             jobs: jobs.await?.into_inner()?,
         }))
@@ -181,9 +198,9 @@ impl Jobs for Control {
 
     async fn stop_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
         let at = self.handle.platform.clock.now();
-        let context = self.context(&request)?;
-        self.up_to_date().await?;
-        let stop = self.inspect(context.first(), |state| {
+        let context = self.handle.context(&request)?;
+        self.handle.up_to_date().await?;
+        let stop = self.handle.inspect(context.first(), |state| {
             let job = lookup::service(state, &request.get_ref().service)?;
             let mut tasks = state.tasks_of_service(job.id).peekable();
             if job.spec.role.run_kind().is_some()
@@ -198,7 +215,7 @@ impl Jobs for Control {
             Ok(runs::stop_single(state, job).unwrap_or(RunCommand::Stop { at }.of(job.id)))
         })?;
         if let Repetition::New(command) = stop {
-            self.propose(context.first(), command).await?;
+            self.handle.propose(context.first(), command).await?;
         }
         Ok(Response::new(Default::default()))
     }
@@ -216,8 +233,8 @@ impl Jobs for Control {
     }
 
     async fn create_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
-        let context = self.context(&request)?;
-        let spec = self.read(|state| {
+        let context = self.handle.context(&request)?;
+        let spec = self.handle.read(|state| {
             let service = lookup::service(state, &request.get_ref().service)?;
             let detached = request.get_ref().detached.as_ref();
             let inherited = match detached {
@@ -252,12 +269,13 @@ impl Jobs for Control {
         }
         let id = context.service();
         let command = Command::CreateService { id, spec };
-        self.propose(context.first(), command).await?;
+        self.handle.propose(context.first(), command).await?;
         Ok(Response::new(response))
     }
 
     async fn keep_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
         let run = self
+            .handle
             .read(|state| {
                 lookup::service(state, &request.get_ref().service)
                     .map(|job| job.spec.role.run_kind().map(|_| job.id))

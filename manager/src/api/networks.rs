@@ -1,6 +1,9 @@
 //! Creation, removal and display of networks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_core::{assign, command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
@@ -18,8 +21,8 @@ use crate::{
             lookup,
             request::{Repetition, RequestContext},
         },
-        control::Control,
     },
+    handle::Handle,
     status,
 };
 
@@ -42,8 +45,20 @@ fn not_removed(state: &State, down: &BTreeSet<NodeId>, id: NetworkId, why: &Reje
     Status::with_metadata(rejected.code(), message, rejected.metadata().clone())
 }
 
-impl Control {
-    pub(super) async fn make_network(
+/// Serves the calls about networks.
+#[derive(Debug)]
+pub(super) struct NetworksApi {
+    handle: Arc<Handle>,
+}
+
+impl NetworksApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
+    pub(super) async fn create(
         &self,
         context: RequestContext,
         request: v1::CreateNetworkRequest,
@@ -53,14 +68,15 @@ impl Control {
             .ok_or_else(|| Status::invalid_argument("the request has no spec; send one"))?;
         let spec = NetworkSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::network_spec(&spec).map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let id = context.network();
         let inspect = |state: &State| Ok(warnings(state));
-        let warnings = match self.inspect(context.first(), inspect)? {
+        let warnings = match self.handle.inspect(context.first(), inspect)? {
             Repetition::Done(_) => Vec::new(),
             Repetition::New(warnings) => {
                 let spec = Box::new(spec);
-                self.propose(context.first(), Command::CreateNetwork { id, spec })
+                self.handle
+                    .propose(context.first(), Command::CreateNetwork { id, spec })
                     .await?;
                 warnings
             }
@@ -71,12 +87,12 @@ impl Control {
         })
     }
 
-    pub(super) async fn delete_network(
+    pub(super) async fn remove(
         &self,
         context: RequestContext,
         wanted: &str,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let down = self.handle.leases.down_now();
         let inspect = |state: &State| {
             let id = lookup::network(state, wanted)?.id;
@@ -85,14 +101,14 @@ impl Control {
                 .map_err(|why| not_removed(state, &down, id, &why))?;
             Ok(command)
         };
-        if let Repetition::New(command) = self.inspect(context.first(), inspect)? {
-            self.propose(context.first(), command).await?;
+        if let Repetition::New(command) = self.handle.inspect(context.first(), inspect)? {
+            self.handle.propose(context.first(), command).await?;
         }
         Ok(v1::RemoveNetworkResponse {})
     }
 
-    pub(super) async fn show_network(&self, wanted: &str) -> RpcResult<v1::GetNetworkResponse> {
-        self.up_to_date().await?;
+    pub(super) async fn get(&self, wanted: &str) -> RpcResult<v1::GetNetworkResponse> {
+        self.handle.up_to_date().await?;
         let down = self.handle.leases.down_now();
         self.handle
             .replica
@@ -100,8 +116,8 @@ impl Control {
             .map(Response::new)
     }
 
-    pub(super) async fn all_networks(&self) -> RpcResult<v1::ListNetworksResponse> {
-        self.up_to_date().await?;
+    pub(super) async fn list(&self) -> RpcResult<v1::ListNetworksResponse> {
+        self.handle.up_to_date().await?;
         let networks = |state: &State| state.networks().map(Into::into).collect();
         let networks = self.handle.replica.read(networks);
         Ok(Response::new(v1::ListNetworksResponse { networks }))

@@ -2,7 +2,7 @@
 
 mod draining;
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use muster_core::{
     cluster::liveness::ClusterView,
@@ -20,7 +20,6 @@ use muster_types::{
     validate,
     version::Version,
 };
-use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
 use crate::{
@@ -30,7 +29,6 @@ use crate::{
             listing, lookup,
             request::{Repetition, RequestContext},
         },
-        control::Control,
     },
     handle::{
         Handle,
@@ -39,12 +37,6 @@ use crate::{
     raft::leadership::Leadership,
     status,
 };
-
-/// Maximum wait for the state of a node. It is longer than the usual lease, and short enough for a
-/// waiting user.
-const STATE_MAX: Duration = Duration::from_secs(5);
-/// Interval between checks of a lease.
-const STATE_POLL: Duration = Duration::from_millis(50);
 
 /// Node that is to be removed.
 struct DepartingNode {
@@ -82,9 +74,21 @@ impl Handle {
     }
 }
 
-impl Control {
-    pub(super) async fn show_node(&self, wanted: &str) -> RpcResult<v1::GetNodeResponse> {
-        self.up_to_date().await?;
+/// Serves the calls that show, change and remove nodes.
+#[derive(Debug)]
+pub(super) struct NodesApi {
+    handle: Arc<Handle>,
+}
+
+impl NodesApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
+    pub(super) async fn get(&self, wanted: &str) -> RpcResult<v1::GetNodeResponse> {
+        self.handle.up_to_date().await?;
         let managers = self.handle.managers();
         let node = self.handle.replica.read(|state| {
             lookup::node(state, wanted).map(|node| listing::node(&self.handle, &managers, node))
@@ -92,13 +96,13 @@ impl Control {
         Ok(Response::new(v1::GetNodeResponse { node: Some(node) }))
     }
 
-    pub(super) async fn all_nodes(&self) -> RpcResult<v1::ListNodesResponse> {
-        self.up_to_date().await?;
+    pub(super) async fn list(&self) -> RpcResult<v1::ListNodesResponse> {
+        self.handle.up_to_date().await?;
         let nodes = self.handle.nodes();
         Ok(Response::new(v1::ListNodesResponse { nodes }))
     }
 
-    pub(super) async fn change_node(
+    pub(super) async fn update(
         &self,
         context: RequestContext,
         request: v1::UpdateNodeRequest,
@@ -118,21 +122,23 @@ impl Control {
         } else {
             Vec::new()
         };
-        let version =
-            match self.inspect(context.second(), |state| lookup::member(state, id).cloned())? {
-                Repetition::Done(version) => version,
-                Repetition::New(node) => {
-                    begins_drain &= node.spec.availability != Availability::Drain;
-                    match self
-                        .handle
-                        .replica
-                        .read(|state| spec_command(state, &node, read, change, keeps_volumes))
-                    {
-                        Some(command) => self.propose(context.second(), command).await?,
-                        None => read,
-                    }
+        let version = match self
+            .handle
+            .inspect(context.second(), |state| lookup::member(state, id).cloned())?
+        {
+            Repetition::Done(version) => version,
+            Repetition::New(node) => {
+                begins_drain &= node.spec.availability != Availability::Drain;
+                match self
+                    .handle
+                    .replica
+                    .read(|state| spec_command(state, &node, read, change, keeps_volumes))
+                {
+                    Some(command) => self.handle.propose(context.second(), command).await?,
+                    None => read,
                 }
-            };
+            }
+        };
         if begins_drain {
             warnings.extend(self.unplaceable(id, &movable));
         }
@@ -158,6 +164,7 @@ impl Control {
             RoleDue::Done(changed) => changed.max(version),
             RoleDue::Other { role, _turn } => {
                 let version = self
+                    .handle
                     .propose(context.first(), Command::ChangeRole { id, version, role })
                     .await?;
                 warnings.extend(self.advice());
@@ -179,7 +186,7 @@ impl Control {
         let read = Version(request.version);
         let change = NodeChange::try_from(request).map_err(|error| status::malformed(&error))?;
         validate::node_change(&change).map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let id = self
             .handle
             .replica
@@ -200,12 +207,14 @@ impl Control {
         role: Role,
         warnings: &mut Vec<String>,
     ) -> Result<RoleDue, Status> {
-        let node =
-            match self.inspect(context.first(), |state| lookup::member(state, id).cloned())? {
-                Repetition::Done(version) => return Ok(RoleDue::Done(version)),
-                Repetition::New(node) if node.spec.role == role => return Ok(RoleDue::Same),
-                Repetition::New(node) => node,
-            };
+        let node = match self
+            .handle
+            .inspect(context.first(), |state| lookup::member(state, id).cloned())?
+        {
+            Repetition::Done(version) => return Ok(RoleDue::Done(version)),
+            Repetition::New(node) if node.spec.role == role => return Ok(RoleDue::Same),
+            Repetition::New(node) => node,
+        };
         let mut turn = None;
         match role {
             Role::Worker => turn = Some(self.handle.can_do_without(id).await?),
@@ -218,19 +227,6 @@ impl Control {
             Role::Manager => {}
         }
         Ok(RoleDue::Other { role, _turn: turn })
-    }
-
-    /// Waits until the node's state is known. A new leader has not seen any node yet, but a node
-    /// that is up sends a heartbeat within its lease.
-    pub(super) async fn known_state(&self, id: NodeId) -> NodeState {
-        let known = async {
-            while self.handle.leases.state(id) == NodeState::Unknown {
-                sleep(STATE_POLL).await;
-            }
-        };
-        // The state is read again after a timeout too.
-        let _ = timeout(STATE_MAX + self.handle.leases.grace(), known).await;
-        self.handle.leases.state(id)
     }
 
     /// Waits until the Raft group has let go of a node that was a manager until a moment ago.
@@ -260,17 +256,19 @@ impl Control {
         muster_types::quorum::advice(self.handle.replica.read(|state| state.managers().count()))
     }
 
-    pub(super) async fn remove_member(
+    pub(super) async fn remove(
         &self,
         context: RequestContext,
         request: v1::RemoveNodeRequest,
     ) -> Result<v1::RemoveNodeResponse, Status> {
-        self.up_to_date().await?;
-        let DepartingNode { node, name } =
-            match self.inspect(context.first(), |state| leaver(state, &request.node))? {
-                Repetition::Done(_) => return Ok(v1::RemoveNodeResponse::default()),
-                Repetition::New(leaver) => leaver,
-            };
+        self.handle.up_to_date().await?;
+        let DepartingNode { node, name } = match self
+            .handle
+            .inspect(context.first(), |state| leaver(state, &request.node))?
+        {
+            Repetition::Done(_) => return Ok(v1::RemoveNodeResponse::default()),
+            Repetition::New(leaver) => leaver,
+        };
         let id = node.id;
         let mut turn = None;
         if !request.force {
@@ -292,7 +290,7 @@ impl Control {
                 )));
             }
             (Some(_), true) => turn = Some(self.handle.can_do_without(id).await?),
-            (None, false) => match self.known_state(id).await {
+            (None, false) => match self.handle.known_state(id).await {
                 NodeState::Ready => return Err(still_up(&name)),
                 NodeState::Unknown => return Err(not_known_yet(&name)),
                 NodeState::Down => self.let_go(id, &name).await?,
@@ -300,7 +298,8 @@ impl Control {
             (None, true) => {}
         }
         let departure = Departure::TakenOut;
-        self.propose(context.first(), Command::RemoveNode { id, departure })
+        self.handle
+            .propose(context.first(), Command::RemoveNode { id, departure })
             .await?;
         drop(turn);
         let warnings = node.raft_id.and_then(|_| self.advice());

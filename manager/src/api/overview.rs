@@ -36,7 +36,7 @@ use crate::{
     api::{
         RpcResult, Streamed,
         common::listing::{self, Down},
-        control::Control,
+        exposed_secrets::ExposedSecrets,
         forward::PassedOn,
         stacks::show,
     },
@@ -146,10 +146,8 @@ fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::Cluster
         problems: problems.iter().map(Into::into).collect(),
         stacks: stacks.collect(),
         unmeasured_nodes: 0,
-        exposed_credentials: Control {
-            handle: handle.clone(),
-        }
-        .exposed_credentials(state),
+        exposed_credentials: ExposedSecrets::new(&Arc::new(handle.clone()))
+            .exposed_credentials(state),
     }
 }
 

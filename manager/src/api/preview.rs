@@ -1,15 +1,14 @@
 //! Dry runs of changes to services and nodes. A request passes the same checks as the real call.
 //! Its commands then go to a [`Simulation`] in place of the log.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use muster_core::{cluster::host_loss, command::Command, preview::Simulation, state::State};
+use muster_core::{cluster::host_loss, command::Command, preview::Simulation};
 use muster_proto::v1::{self, service_request};
 use muster_types::{
-    canary::AnalysisState, id::NodeId, quorum, rollout::PauseReason, service::Service,
-    version::Version,
+    canary::AnalysisState, quorum, rollout::PauseReason, service::Service, version::Version,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use crate::{
     api::{
@@ -18,19 +17,45 @@ use crate::{
             changes, lookup,
             request::{Repetition, RequestContext},
         },
-        control::Control,
-        files,
-        host_loss::LossAdmission,
-        nodes::{self, RoleDue},
-        services::AdmittedChange,
+        exposed_secrets::ExposedSecrets,
+        files::{self, FilesApi},
+        host_loss::{
+            LossChecks,
+            simulation::{admit, is_judged},
+        },
+        nodes::{self, NodesApi, RoleDue},
+        services::{AdmittedChange, ServicesApi},
     },
+    handle::Handle,
     status,
 };
 
 /// Maximum number of services in one dry run. Each one may wait for a registry.
 const REQUESTS_MAX: usize = 1_000;
 
-impl Control {
+/// Serves the dry runs of changes to services and nodes.
+#[derive(Debug)]
+pub(super) struct PreviewApi {
+    handle: Arc<Handle>,
+    exposed_secrets: ExposedSecrets,
+    files: FilesApi,
+    loss_checks: LossChecks,
+    nodes: NodesApi,
+    services: ServicesApi,
+}
+
+impl PreviewApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            exposed_secrets: ExposedSecrets::new(handle),
+            files: FilesApi::new(handle),
+            loss_checks: LossChecks::new(handle),
+            nodes: NodesApi::new(handle),
+            services: ServicesApi::new(handle),
+        }
+    }
+
     pub(super) async fn simulate_services(
         &self,
         requests: Vec<v1::ServiceRequest>,
@@ -40,7 +65,7 @@ impl Control {
                 "a dry run takes at most {REQUESTS_MAX} services; name fewer"
             )));
         }
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let mut services = Vec::new();
         let mut commands = Vec::new();
         let mut warnings = Vec::new();
@@ -55,59 +80,36 @@ impl Control {
         }
         let is_judged = is_judged(&commands);
         if is_judged {
-            self.await_loss_check().await?;
+            self.loss_checks.await_loss_check().await?;
         }
-        let voters = self.voters();
-        self.simulate(move |mut simulation| {
-            for command in commands {
-                apply(&mut simulation, command)?;
-            }
-            let changed = services.iter().map(|id| simulation.state().service(*id));
-            let specs = changed.flatten().map(|one| (&one.spec).into()).collect();
-            simulation.settle();
-            warnings.extend(if is_judged {
-                admit(&simulation, voters)?
-            } else {
-                host_loss::warnings(simulation.start(), simulation.state(), voters)
-            });
-            let changed = services.iter().map(|id| simulation.state().service(*id));
-            let unfinished: Vec<String> = changed.flatten().filter_map(rollout_warning).collect();
-            let preview = simulation.finish();
-            if !preview.is_partial {
-                warnings.extend(unfinished);
-            }
-            Ok(v1::PreviewResponse {
-                preview: Some((&preview).into()),
-                warnings,
-                specs,
+        let voters = self.handle.voters();
+        self.loss_checks
+            .simulate(move |mut simulation| {
+                for command in commands {
+                    apply(&mut simulation, command)?;
+                }
+                let changed = services.iter().map(|id| simulation.state().service(*id));
+                let specs = changed.flatten().map(|one| (&one.spec).into()).collect();
+                simulation.settle();
+                warnings.extend(if is_judged {
+                    admit(&simulation, voters)?
+                } else {
+                    host_loss::warnings(simulation.start(), simulation.state(), voters)
+                });
+                let changed = services.iter().map(|id| simulation.state().service(*id));
+                let unfinished: Vec<String> =
+                    changed.flatten().filter_map(rollout_warning).collect();
+                let preview = simulation.finish();
+                if !preview.is_partial {
+                    warnings.extend(unfinished);
+                }
+                Ok(v1::PreviewResponse {
+                    preview: Some((&preview).into()),
+                    warnings,
+                    specs,
+                })
             })
-        })
-        .await
-    }
-
-    /// Rejects changes of services that `survives-host-loss` does not allow.
-    pub(super) async fn admit_losses(
-        &self,
-        commands: &[Command],
-    ) -> Result<LossAdmission<'_>, Status> {
-        if !is_judged(commands) || !self.handle.replica.read(host_loss::is_required) {
-            return Ok(None);
-        }
-        let admission = self.await_loss_check().await?;
-        let commands = commands.to_vec();
-        let voters = self.voters();
-        let judged = self.simulate(move |mut simulation| {
-            // The log rejects such a command too, unless it is the repetition of a request that was just applied.
-            if commands
-                .into_iter()
-                .any(|command| simulation.apply(command).is_err())
-            {
-                return Ok(());
-            }
-            simulation.settle();
-            admit(&simulation, voters).map(drop)
-        });
-        judged.await.map(|_| admission)
+            .await
     }
 
     pub(super) async fn simulate_node(
@@ -115,11 +117,15 @@ impl Control {
         request: v1::UpdateNodeRequest,
     ) -> RpcResult<v1::PreviewResponse> {
         let keeps_volumes = request.keeps_volumes;
-        let (id, read, change) = self.read_node_change(request).await?;
+        let (id, read, change) = self.nodes.read_node_change(request).await?;
         let context = self.new_context()?;
         let mut warnings = Vec::new();
         let role = match change.role {
-            Some(role) => match self.role_due(context, id, role, &mut warnings).await? {
+            Some(role) => match self
+                .nodes
+                .role_due(context, id, role, &mut warnings)
+                .await?
+            {
                 RoleDue::Other { role, .. } => Some(role),
                 RoleDue::Same | RoleDue::Done(_) => None,
             },
@@ -129,39 +135,40 @@ impl Control {
             lookup::member(state, id)
                 .map(|node| nodes::spec_command(state, node, read, change, keeps_volumes))
         })?;
-        let voters = self.voters();
-        self.simulate(move |mut simulation| {
-            let version = match update {
-                Some(command) => apply(&mut simulation, command)?,
-                None => read,
-            };
-            if let Some(role) = role {
-                apply(&mut simulation, Command::ChangeRole { id, version, role })?;
-                warnings.extend(quorum::advice(simulation.state().managers().count()));
-            }
-            simulation.settle();
-            warnings.extend(host_loss::warnings(
-                simulation.start(),
-                simulation.state(),
-                voters,
-            ));
-            warnings.extend(simulation.stuck_volumes(id));
-            Ok(v1::PreviewResponse {
-                preview: Some((&simulation.finish()).into()),
-                warnings,
-                specs: Vec::new(),
+        let voters = self.handle.voters();
+        self.loss_checks
+            .simulate(move |mut simulation| {
+                let version = match update {
+                    Some(command) => apply(&mut simulation, command)?,
+                    None => read,
+                };
+                if let Some(role) = role {
+                    apply(&mut simulation, Command::ChangeRole { id, version, role })?;
+                    warnings.extend(quorum::advice(simulation.state().managers().count()));
+                }
+                simulation.settle();
+                warnings.extend(host_loss::warnings(
+                    simulation.start(),
+                    simulation.state(),
+                    voters,
+                ));
+                warnings.extend(simulation.stuck_volumes(id));
+                Ok(v1::PreviewResponse {
+                    preview: Some((&simulation.finish()).into()),
+                    warnings,
+                    specs: Vec::new(),
+                })
             })
-        })
-        .await
+            .await
     }
 
     async fn admit_dry_run(&self, request: v1::ServiceRequest) -> Result<AdmittedChange, Status> {
         use service_request::Request::{Create, File, Rollback, Update};
         let context = self.new_context()?;
         let change = match request.request {
-            Some(Create(request)) => self.admit_create(context, request, true).await?,
-            Some(Update(request)) => self.admit_update(context, request).await?,
-            Some(Rollback(request)) => self.admit_rollback(context, request).await?,
+            Some(Create(request)) => self.services.admit_create(context, request, true).await?,
+            Some(Update(request)) => self.services.admit_update(context, request).await?,
+            Some(Rollback(request)) => self.services.admit_rollback(context, request).await?,
             Some(File(request)) => {
                 let kind = files::kind(request.kind)?;
                 let file = self
@@ -170,9 +177,9 @@ impl Control {
                     .read(|state| lookup::file(state, kind, &request.file).cloned())?;
                 Repetition::New(AdmittedChange {
                     id: None,
-                    command: self.admit_file_update(&file, &request)?,
-                    warnings: crate::api::common::changes::require_consent(
-                        self.content_loss(&file, &request),
+                    command: self.files.admit_file_update(&file, &request)?,
+                    warnings: changes::require_consent(
+                        self.exposed_secrets.content_loss(&file, &request),
                     )?,
                 })
             }
@@ -193,22 +200,7 @@ impl Control {
 
     /// Returns a context with a random id. A dry run never repeats an earlier request.
     fn new_context(&self) -> Result<RequestContext, Status> {
-        self.context(&Request::new(()))
-    }
-
-    /// Runs a simulation of the present state on another thread.
-    async fn simulate<T: Send + 'static>(
-        &self,
-        run: impl FnOnce(Simulation) -> Result<T, Status> + Send + 'static,
-    ) -> RpcResult<T> {
-        let state = self.handle.replica.read(State::clone);
-        let liveness = self.handle.leases.liveness();
-        let now = self.handle.platform.clock.now();
-        let work = move || run(Simulation::new(state, &liveness, now));
-        let outcome = tokio::task::spawn_blocking(work).await.map_err(|_| {
-            Status::internal("the dry run failed, and nothing was changed; check the leader's log")
-        })?;
-        outcome.map(Response::new)
+        self.handle.context(&Request::new(()))
     }
 }
 
@@ -216,25 +208,6 @@ fn apply(simulation: &mut Simulation, command: Command) -> Result<Version, Statu
     simulation
         .apply(command)
         .map_err(|rejection| status::rejected(&rejection))
-}
-
-/// Rollbacks and jobs always pass `survives-host-loss`.
-fn is_judged(commands: &[Command]) -> bool {
-    commands.iter().any(|command| {
-        matches!(command,
-            Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } if !spec.mode.is_job())
-    })
-}
-
-/// Returns the warnings about the loss of a host.
-fn admit(settled: &Simulation, voters: BTreeMap<NodeId, bool>) -> Result<Vec<String>, Status> {
-    host_loss::admit(
-        settled.start(),
-        settled.state(),
-        settled.is_partial(),
-        voters,
-    )
-    .map_err(|errors| changes::unsurvivable(&errors))
 }
 
 /// Explains why the simulated rollout has not reached all tasks.

@@ -1,7 +1,7 @@
 //! Registry credentials: storage, removal and display. This host has the registry check
 //! them. The secret is encrypted before it is proposed, and never shown.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use muster_core::{command::Command, state::State};
 use muster_proto::{convert, v1};
@@ -13,20 +13,33 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    api::{RpcResult, common::request::Repetition, control::Control},
+    api::{RpcResult, common::request::Repetition},
     ca::registry_credentials,
+    handle::Handle,
     status,
 };
 
 /// Maximum time for a registry to confirm credentials. A person waits for the response.
 const CONFIRM_MAX: Duration = Duration::from_secs(15);
 
-impl Control {
-    pub(super) async fn put_credentials(
+/// Serves the calls about the credentials for registries.
+#[derive(Debug)]
+pub(super) struct RegistryCredentialsApi {
+    handle: Arc<Handle>,
+}
+
+impl RegistryCredentialsApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
+    pub(super) async fn store(
         &self,
         request: Request<v1::StoreLoginRequest>,
     ) -> RpcResult<v1::StoreLoginResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let login = request
             .into_inner()
             .login
@@ -34,8 +47,8 @@ impl Control {
         let mut login =
             RegistryCredentials::try_from(login).map_err(|error| status::malformed(&error))?;
         validate::credentials(&login).map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
-        let warnings = match self.inspect(context.first(), |_| Ok(()))? {
+        self.handle.up_to_date().await?;
+        let warnings = match self.handle.inspect(context.first(), |_| Ok(()))? {
             Repetition::Done(_) => Vec::new(),
             Repetition::New(()) => {
                 let mut warnings = self.confirm(&mut login).await?;
@@ -47,7 +60,7 @@ impl Control {
                     username: login.username,
                     secret,
                 };
-                self.propose(context.first(), command).await?;
+                self.handle.propose(context.first(), command).await?;
                 warnings
             }
         };
@@ -80,21 +93,21 @@ impl Control {
         }
     }
 
-    pub(super) async fn delete_credentials(
+    pub(super) async fn remove(
         &self,
         request: Request<v1::RemoveLoginRequest>,
     ) -> RpcResult<v1::RemoveLoginResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let registry = convert::registry(&request.into_inner().registry)
             .map_err(|error| status::malformed(&error))?;
         let command = Command::RemoveCredentials { registry };
-        self.up_to_date().await?;
-        self.propose(context.first(), command).await?;
+        self.handle.up_to_date().await?;
+        self.handle.propose(context.first(), command).await?;
         Ok(Response::new(v1::RemoveLoginResponse {}))
     }
 
-    pub(super) async fn all_credentials(&self) -> RpcResult<v1::ListLoginsResponse> {
-        self.up_to_date().await?;
+    pub(super) async fn list(&self) -> RpcResult<v1::ListLoginsResponse> {
+        self.handle.up_to_date().await?;
         let logins = |state: &State| state.all_credentials().map(Into::into).collect();
         let logins = self.handle.replica.read(logins);
         Ok(Response::new(v1::ListLoginsResponse { logins }))

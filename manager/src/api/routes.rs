@@ -6,7 +6,10 @@ mod moves;
 mod replacement;
 mod settings;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_core::{
     command::RoutingCommand,
@@ -33,9 +36,13 @@ use muster_types::{
 use tonic::{Request, Response, Status};
 
 use crate::{
-    api::{RpcResult, common::request::RequestContext, control::Control},
+    api::{
+        RpcResult,
+        common::{changes, request::RequestContext},
+    },
     ca,
     dispatcher::route_table::read_page,
+    handle::Handle,
     leader,
     platform::preflight::Preflight,
     status,
@@ -44,7 +51,19 @@ use crate::{
 /// Maximum number of hosts in a message.
 const HOSTS_SHOWN_MAX: usize = 4;
 
-impl Control {
+/// Serves the calls about routes, certificates and DNS, and admits the routes of a spec.
+#[derive(Debug)]
+pub struct RoutesApi {
+    handle: Arc<Handle>,
+}
+
+impl RoutesApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     pub(super) fn check_route_files(
         &self,
         state: &State,
@@ -146,7 +165,7 @@ impl Control {
     ) -> RpcResult<v1::RoutingChanged> {
         let command = command.into();
         Ok(Response::new(v1::RoutingChanged {
-            version: self.propose(context.first(), command).await?.0,
+            version: self.handle.propose(context.first(), command).await?.0,
             warnings,
         }))
     }
@@ -235,7 +254,7 @@ fn name_in(request: &Request<v1::CertificateRequest>) -> Result<String, Status> 
 }
 
 #[tonic::async_trait]
-impl routes_server::Routes for Control {
+impl routes_server::Routes for RoutesApi {
     async fn list_routes(
         &self,
         request: Request<v1::ListRoutesRequest>,
@@ -305,7 +324,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::MoveRouteRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let state = self.handle.state().await?;
         match moves::admit(&state, request.get_ref())? {
             Some((command, warnings)) => self.change_routing(context, command, warnings).await,
@@ -320,7 +339,7 @@ impl routes_server::Routes for Control {
         &self,
         _: Request<v1::GetRoutingSettingsRequest>,
     ) -> RpcResult<v1::RoutingSettings> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         Ok(Response::new(self.handle.replica.read(|state| {
             settings::to_wire(&state.routing().settings)
         })))
@@ -330,7 +349,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::RoutingSettings>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let state = self.handle.state().await?;
         let before = &state.routing().settings;
         let version = state.routing().settings_version;
@@ -349,8 +368,7 @@ impl routes_server::Routes for Control {
         if settings.traefik_labels && !before.traefik_labels {
             settings.entry_points.get_or_insert_default();
         }
-        let warnings =
-            crate::api::common::changes::reviewed(routing::review::of_settings(&state, &settings))?;
+        let warnings = changes::reviewed(routing::review::of_settings(&state, &settings))?;
         let new_ports: Vec<u16> = settings
             .proxy
             .ports()
@@ -396,7 +414,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::AddCertificateRequest>,
     ) -> RpcResult<v1::CertificateInfo> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let now = self.handle.platform.clock.now();
         let is_forced = request.get_ref().force;
         let bundle = request.into_inner().bundle.unwrap_or_default().bytes;
@@ -443,7 +461,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::CertificateRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let name = name_in(&request)?;
         let (harmed, _) = self.judge_replacement(&name, None).await?;
         let loss = harmed.map(|hosts| {
@@ -453,7 +471,7 @@ impl routes_server::Routes for Control {
             );
             Loss::new(LossKind::NoCertificate, description)
         });
-        let warnings = crate::api::common::changes::require_consent(loss)?;
+        let warnings = changes::require_consent(loss)?;
         self.change_routing(context, RoutingCommand::RemoveOwn { name }, warnings)
             .await
     }
@@ -462,7 +480,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::CertificateRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let host = name_in(&request)?;
         let state = self.handle.state().await?;
         let table = self.handle.route_table(&state);
@@ -486,7 +504,7 @@ impl routes_server::Routes for Control {
     }
 
     async fn add_dns_zone(&self, request: Request<v1::DnsZone>) -> RpcResult<v1::RoutingChanged> {
-        self.put_zone(self.context(&request)?, request.into_inner())
+        self.put_zone(self.handle.context(&request)?, request.into_inner())
             .await
     }
 
@@ -501,7 +519,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::DnsName>,
     ) -> RpcResult<v1::RoutingChanged> {
-        self.forget_zone(self.context(&request)?, &request.get_ref().name)
+        self.forget_zone(self.handle.context(&request)?, &request.get_ref().name)
             .await
     }
 
@@ -509,7 +527,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::AddAddressRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        self.put_address(self.context(&request)?, request.into_inner())
+        self.put_address(self.handle.context(&request)?, request.into_inner())
             .await
     }
 
@@ -523,7 +541,7 @@ impl routes_server::Routes for Control {
     }
 
     async fn remove_address(&self, request: Request<v1::DnsName>) -> RpcResult<v1::RoutingChanged> {
-        self.forget_address(self.context(&request)?, &request.get_ref().name)
+        self.forget_address(self.handle.context(&request)?, &request.get_ref().name)
             .await
     }
 
@@ -531,7 +549,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::GetLocalRootRequest>,
     ) -> RpcResult<v1::GetLocalRootResponse> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let root = leader::routes::local_root(
             &self.handle.replica,
             &self.handle.config.cluster_key,

@@ -1,4 +1,6 @@
-//! The server of the Control service, with the limits of its messages.
+//! The servers of the services Control, Stacks, Routes and Volumes, with the limits of their messages.
+
+use std::sync::Arc;
 
 use muster_proto::v1::{
     control_server::ControlServer, routes_server::RoutesServer, stacks_server::StacksServer,
@@ -7,7 +9,10 @@ use muster_proto::v1::{
 use muster_types::stack;
 
 use crate::{
-    api::{control::Control, forward::PassedOn},
+    api::{
+        control::Control, forward::PassedOn, routes::RoutesApi, stacks::StacksApi,
+        volumes::VolumesApi,
+    },
     handle::Handle,
 };
 
@@ -21,51 +26,41 @@ impl Handle {
     /// Returns the service for the users of this host, to be served on the local socket.
     #[must_use]
     pub fn control(&self) -> ControlServer<Control> {
-        ControlServer::new(Control {
-            handle: self.clone(),
-        })
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+        ControlServer::new(Control::new(&Arc::new(self.clone())))
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .max_encoding_message_size(RESPONSE_BYTES_MAX)
     }
-}
 
-impl Handle {
     /// Returns the service for stacks.
     #[must_use]
-    pub fn stacks(&self) -> StacksServer<Control> {
-        StacksServer::new(Control {
-            handle: self.clone(),
-        })
-        .max_decoding_message_size(stack::REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    pub fn stacks(&self) -> StacksServer<StacksApi> {
+        StacksServer::new(StacksApi::new(&Arc::new(self.clone())))
+            .max_decoding_message_size(stack::REQUEST_BYTES_MAX)
+            .max_encoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns the service for routes and certificates.
     #[must_use]
-    pub fn routes(&self) -> RoutesServer<Control> {
-        RoutesServer::new(Control {
-            handle: self.clone(),
-        })
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    pub fn routes(&self) -> RoutesServer<RoutesApi> {
+        RoutesServer::new(RoutesApi::new(&Arc::new(self.clone())))
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .max_encoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns the service for volumes.
     #[must_use]
-    pub fn volumes(&self) -> VolumesServer<Control> {
-        VolumesServer::new(Control {
-            handle: self.clone(),
-        })
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX)
+    pub fn volumes(&self) -> VolumesServer<VolumesApi> {
+        VolumesServer::new(VolumesApi::new(&Arc::new(self.clone())))
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .max_encoding_message_size(RESPONSE_BYTES_MAX)
     }
 }
 
-impl PassedOn for StacksServer<Control> {
+impl PassedOn for StacksServer<StacksApi> {
     const REQUEST_BYTES_MAX: usize = stack::REQUEST_BYTES_MAX;
 }
 
-impl PassedOn for VolumesServer<Control> {
+impl PassedOn for VolumesServer<VolumesApi> {
     const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 }
 
@@ -73,6 +68,6 @@ impl PassedOn for ControlServer<Control> {
     const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 }
 
-impl PassedOn for RoutesServer<Control> {
+impl PassedOn for RoutesServer<RoutesApi> {
     const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 }

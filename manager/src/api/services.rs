@@ -2,8 +2,11 @@
 
 mod credentials;
 mod network_warnings;
+mod queries;
 mod settings;
 mod steering;
+
+use std::sync::Arc;
 
 use muster_core::{
     admission::{change::Change, writers},
@@ -25,11 +28,16 @@ use crate::{
             lookup,
             request::{Repetition, RequestContext},
         },
-        control::Control,
+        exposed_secrets::ExposedSecrets,
         files,
-        host_loss::LossAdmission,
+        host_loss::{self, LossAdmission, LossChecks},
+        image_declarations::ImageInspector,
         networks,
+        registry_credentials::RegistryCredentialsApi,
+        routes::RoutesApi,
+        volumes::VolumesApi,
     },
+    handle::Handle,
     status,
 };
 use muster_proto::SETTINGS_GENERATION;
@@ -43,7 +51,31 @@ pub(super) struct AdmittedChange {
     pub(super) warnings: Vec<String>,
 }
 
-impl Control {
+/// Serves the calls about services and their tasks, and admits their specs.
+#[derive(Debug)]
+pub(super) struct ServicesApi {
+    handle: Arc<Handle>,
+    exposed_secrets: ExposedSecrets,
+    image_inspector: ImageInspector,
+    loss_checks: LossChecks,
+    registry_credentials: RegistryCredentialsApi,
+    routes: RoutesApi,
+    volumes: VolumesApi,
+}
+
+impl ServicesApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            exposed_secrets: ExposedSecrets::new(handle),
+            image_inspector: ImageInspector::new(handle),
+            loss_checks: LossChecks::new(handle),
+            registry_credentials: RegistryCredentialsApi::new(handle),
+            routes: RoutesApi::new(handle),
+            volumes: VolumesApi::new(handle),
+        }
+    }
+
     pub(super) async fn create(
         &self,
         context: RequestContext,
@@ -83,11 +115,12 @@ impl Control {
             Repetition::Done(version) => Ok(updated(version, Vec::new())),
             Repetition::New(change) => {
                 let admission = self
+                    .loss_checks
                     .admit_losses(std::slice::from_ref(&change.command))
                     .await?;
                 let admission = self.admit_writers(&change.command, admission).await?;
-                let proposal = self.propose(context.first(), change.command);
-                let version = crate::api::host_loss::commit(admission, proposal).await?;
+                let proposal = self.handle.propose(context.first(), change.command);
+                let version = host_loss::commit(admission, proposal).await?;
                 Ok(updated(version, change.warnings))
             }
         }
@@ -105,7 +138,7 @@ impl Control {
         }
         let admission = match admission {
             Some(turn) => Some(turn),
-            None => self.await_turn().await?,
+            None => self.loss_checks.await_turn().await?,
         };
         let denials =
             replica.read(|state| writers::denials(state, &Change::of_command(state, command)));
@@ -126,12 +159,13 @@ impl Control {
         validate::new_variables(&spec.task.container.env)
             .map_err(|error| status::malformed(&error))?;
         if is_dry_run {
-            self.up_to_date().await?;
+            self.handle.up_to_date().await?;
         }
         let id = context.service();
         // `apply` has the final word. The name is checked here before this host is queried so that a
         // rejection for a taken name does not wait for a slow registry.
         let known = self
+            .handle
             .rest_on(context.first(), |state| {
                 match state.service_named(&spec.name) {
                     Some(holder) => Err(status::rejected(&Rejection::NameTaken {
@@ -140,7 +174,7 @@ impl Control {
                     })),
                     None => {
                         files::check_named(state, &spec)?;
-                        self.check_route_files(state, &spec, |_| false)?;
+                        self.routes.check_route_files(state, &spec, |_| false)?;
                         changes::screen(state, &Change::of_service(None, &spec))?;
                         Ok(networks::named(state, &spec.task.networks))
                     }
@@ -192,12 +226,12 @@ impl Control {
         let read = Version(request.version);
         let inspect = |state: &State| {
             files::check_named(state, &spec)?;
-            self.check_route_files(state, &spec, |_| false)?;
+            self.routes.check_route_files(state, &spec, |_| false)?;
             let networks = networks::named(state, &spec.task.networks);
             let current = current(state, &request.id, read)?;
             Ok((current, networks))
         };
-        let (current, networks) = match self.rest_on(context.first(), inspect).await? {
+        let (current, networks) = match self.handle.rest_on(context.first(), inspect).await? {
             Repetition::Done(version) => return Ok(Repetition::Done(version)),
             Repetition::New(found) => found,
         };
@@ -241,7 +275,7 @@ impl Control {
         let change = Change::of_service(Some(&current.spec), &admitted.spec);
         let remarks = Remarks {
             warnings: admitted.warnings,
-            losses: self.losses_in_containers(&change).await,
+            losses: self.image_inspector.losses_in_containers(&change).await,
         };
         let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
@@ -280,8 +314,8 @@ impl Control {
         } = candidate;
         let replica = &self.handle.replica;
         let of_privileges = settings::complete(&mut spec, current);
-        let of_routes = self.admit_routes(&spec, current, preflight).await?;
-        let mut warnings = self.admit_volumes(id, &spec, current).await?;
+        let of_routes = self.routes.admit_routes(&spec, current, preflight).await?;
+        let mut warnings = self.volumes.admit_volumes(id, &spec, current).await?;
         let credentials = self
             .take_credentials(&mut spec, current, login, &mut warnings)
             .await?;
@@ -292,17 +326,28 @@ impl Control {
             known: known.as_ref(),
         };
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
-        warnings.extend(self.stop_in_isolation(&mut admitted.spec, current, deployment.is_some()));
+        warnings.extend(self.volumes.stop_in_isolation(
+            &mut admitted.spec,
+            current,
+            deployment.is_some(),
+        ));
         let named = admitted.spec.task.container.mounts.len();
         let before = current.map(|current| &current.spec);
         if let Some(needs) = deployment {
-            let followed = self.follow_image(&mut admitted.spec, before, &credentials, needs);
+            let followed =
+                self.image_inspector
+                    .follow_image(&mut admitted.spec, before, &credentials, needs);
             warnings.extend(followed.await?);
         }
-        let kept = self.keep_image_volumes(&mut admitted.spec, before, &credentials);
+        let kept =
+            self.image_inspector
+                .keep_image_volumes(&mut admitted.spec, before, &credentials);
         warnings.extend(kept.await?);
         if admitted.spec.task.container.mounts.len() > named {
-            let mut further = self.admit_volumes(id, &admitted.spec, current).await?;
+            let mut further = self
+                .volumes
+                .admit_volumes(id, &admitted.spec, current)
+                .await?;
             further.retain(|warning| !warnings.contains(warning));
             warnings.extend(further);
         }
@@ -329,6 +374,7 @@ impl Control {
             ))
         });
         let losses = self
+            .image_inspector
             .losses_in_containers(&expected.unwrap_or_default())
             .await;
         let inspect = |state: &State| {
@@ -339,7 +385,7 @@ impl Control {
             let mut remarks = Remarks::of_losses(losses.clone());
             remarks
                 .losses
-                .extend(self.exposure_losses(state, state, &change));
+                .extend(self.exposed_secrets.exposure_losses(state, state, &change));
             let warnings = changes::admit_command(state, &command, remarks)?;
             Ok(AdmittedChange {
                 id: Some(id),
@@ -347,7 +393,7 @@ impl Control {
                 warnings,
             })
         };
-        self.rest_on(context.first(), inspect).await
+        self.handle.rest_on(context.first(), inspect).await
     }
 
     pub(super) async fn steer(
@@ -358,6 +404,7 @@ impl Control {
     ) -> Result<v1::UpdateServiceResponse, Status> {
         let read = Version(request.version);
         let version = match self
+            .handle
             .rest_on(context.first(), |state| current(state, &request.id, read))
             .await?
         {
@@ -365,11 +412,12 @@ impl Control {
             Repetition::New(service) => {
                 steering::check(&service, steer)?;
                 let Service { id, version, .. } = service;
-                self.propose(
-                    context.first(),
-                    Command::SteerRollout { id, version, steer },
-                )
-                .await?
+                self.handle
+                    .propose(
+                        context.first(),
+                        Command::SteerRollout { id, version, steer },
+                    )
+                    .await?
             }
         };
         Ok(updated(version, Vec::new()))
@@ -380,8 +428,8 @@ impl Control {
         context: RequestContext,
         wanted: &str,
     ) -> Result<v1::RemoveServiceResponse, Status> {
-        self.up_to_date().await?;
-        let removal = self.inspect(context.first(), |state| {
+        self.handle.up_to_date().await?;
+        let removal = self.handle.inspect(context.first(), |state| {
             let service = lookup::service(state, wanted)?;
             // The rollout would only start its migration again.
             let is_hook = matches!(
@@ -392,7 +440,7 @@ impl Control {
             Ok(stop.unwrap_or(Command::RemoveService { id: service.id }))
         })?;
         if let Repetition::New(command) = removal {
-            self.propose(context.first(), command).await?;
+            self.handle.propose(context.first(), command).await?;
         }
         Ok(v1::RemoveServiceResponse {})
     }

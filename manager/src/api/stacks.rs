@@ -18,7 +18,7 @@ use muster_core::{
     stacks::{Conflict, RollbackRequest, StackPlan, release, release::DeployRequest},
     state::State,
 };
-use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
+use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server};
 use muster_types::{id::RequestId, stacks::Stack, version::Version};
 use tonic::{Request, Response, Status};
 
@@ -29,10 +29,15 @@ use crate::{
             changes,
             request::{Repetition, RequestContext},
         },
-        control::Control,
-        host_loss::LossAdmission,
+        exposed_secrets::ExposedSecrets,
+        files::FilesApi,
+        host_loss::{LossAdmission, LossChecks, commit},
+        image_declarations::ImageInspector,
+        routes::RoutesApi,
+        services::ServicesApi,
         watch::Watch,
     },
+    handle::Handle,
     leader::ids::RandomIds,
     raft::proposer,
     raft_types,
@@ -62,13 +67,39 @@ impl DeployTarget {
     }
 }
 
+/// Serves the calls that plan, deploy and show stacks.
+#[derive(Debug)]
+pub struct StacksApi {
+    handle: Arc<Handle>,
+    exposed_secrets: ExposedSecrets,
+    files: FilesApi,
+    image_inspector: ImageInspector,
+    loss_checks: LossChecks,
+    routes: RoutesApi,
+    services: ServicesApi,
+}
+
+impl StacksApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            exposed_secrets: ExposedSecrets::new(handle),
+            files: FilesApi::new(handle),
+            image_inspector: ImageInspector::new(handle),
+            loss_checks: LossChecks::new(handle),
+            routes: RoutesApi::new(handle),
+            services: ServicesApi::new(handle),
+        }
+    }
+}
+
 #[tonic::async_trait]
-impl Stacks for Control {
+impl stacks_server::Stacks for StacksApi {
     async fn plan_stack(
         &self,
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::StackPlan> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let (plan, warnings, _) = self.planned(request.into_inner(), true).await?;
         let show = |state: &State| show::plan(state, &plan, warnings);
         Ok(Response::new(self.handle.replica.read(show)))
@@ -78,11 +109,11 @@ impl Stacks for Control {
         &self,
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::DeployStackResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let request = request.into_inner();
         let stack = request.stack.clone();
         let is_rollback = matches!(request.target, Some(Target::RollbackTo(_)));
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let deployment = |state: &State| state.stack(&stack).map(|row| row.deployment.id);
         let check = |state: &State| match state.stack(&stack) {
             Some(row) if row.is_active() && !is_rollback => {
@@ -90,7 +121,7 @@ impl Stacks for Control {
             }
             Some(_) | None => Ok(deployment(state)),
         };
-        let (plan, version) = match self.inspect(context.first(), check)? {
+        let (plan, version) = match self.handle.inspect(context.first(), check)? {
             Repetition::Done(version) => (None, Some(version)),
             Repetition::New(before) => {
                 let planned = self.planned(request, false).await;
@@ -103,10 +134,7 @@ impl Stacks for Control {
                 }
                 let (mut plan, warnings, admission) = planned?;
                 let version = match plan.begin.take() {
-                    Some(begin) => Some(
-                        crate::api::host_loss::commit(admission, self.begin(context, begin))
-                            .await?,
-                    ),
+                    Some(begin) => Some(commit(admission, self.begin(context, begin)).await?),
                     None => None,
                 };
                 let show = |state: &State| show::plan(state, &plan, warnings);
@@ -130,7 +158,7 @@ impl Stacks for Control {
         &self,
         request: Request<v1::ListStacksRequest>,
     ) -> RpcResult<v1::ListStacksResponse> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let name = request.into_inner().stack;
         let stacks = self.handle.replica.read(|state| {
             if name.is_empty() {
@@ -155,7 +183,7 @@ impl Stacks for Control {
         &self,
         request: Request<v1::WatchStackRequest>,
     ) -> RpcResult<Self::WatchStackStream> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let v1::WatchStackRequest {
             stack,
             mut revision,
@@ -181,7 +209,7 @@ impl Stacks for Control {
         let request = request.into_inner();
         admission::check_name(&request.stack)?;
         project::check_size(&request)?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         Ok(Response::new(self.project(request).await))
     }
 
@@ -189,19 +217,20 @@ impl Stacks for Control {
         &self,
         request: Request<v1::ForgetStackRequest>,
     ) -> RpcResult<v1::ForgetStackResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let stack = request.into_inner().stack;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let exists = |state: &State| Ok(state.stack(&stack).is_some());
-        let existed = match self.inspect(context.first(), exists)? {
+        let existed = match self.handle.inspect(context.first(), exists)? {
             Repetition::Done(_) => true,
             Repetition::New(false) => false,
             Repetition::New(true) => {
-                self.propose(
-                    context.first(),
-                    Command::Stack(StackCommand::Forget { stack }),
-                )
-                .await?;
+                self.handle
+                    .propose(
+                        context.first(),
+                        Command::Stack(StackCommand::Forget { stack }),
+                    )
+                    .await?;
                 true
             }
         };
@@ -209,7 +238,7 @@ impl Stacks for Control {
     }
 }
 
-impl Control {
+impl StacksApi {
     /// Returns the plan with the warnings of the admission.
     async fn planned(
         &self,
@@ -247,11 +276,15 @@ impl Control {
             )),
         };
         let admission = match goal {
-            DeployTarget::Spec(_) => self.await_loss_check().await?.filter(|_| !is_dry_run),
+            DeployTarget::Spec(_) => self
+                .loss_checks
+                .await_loss_check()
+                .await?
+                .filter(|_| !is_dry_run),
             DeployTarget::Rollback(_) => None,
         };
         let admission = match admission {
-            None if goal.may_have_writers() && !is_dry_run => self.await_turn().await?,
+            None if goal.may_have_writers() && !is_dry_run => self.loss_checks.await_turn().await?,
             admission => admission,
         };
         let state = self.handle.replica.read(State::clone);
@@ -263,7 +296,7 @@ impl Control {
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
         let mut ids = RandomIds(Arc::clone(&self.handle.platform.random));
-        let voters = self.voters();
+        let voters = self.handle.voters();
         let planning = tokio::task::spawn_blocking(move || {
             let view = ClusterView {
                 state: &state,
@@ -287,13 +320,17 @@ impl Control {
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
-        remarks
-            .losses
-            .extend(self.losses_in_containers(&plan.change).await);
+        remarks.losses.extend(
+            self.image_inspector
+                .losses_in_containers(&plan.change)
+                .await,
+        );
         let emptied = emptied_variables::losses(&plan.change, &unset_variables);
         remarks.losses.extend(emptied);
         if let Some(after) = &plan.result {
-            let exposures = self.exposure_losses(&state, after, &plan.change);
+            let exposures = self
+                .exposed_secrets
+                .exposure_losses(&state, after, &plan.change);
             remarks.losses.extend(exposures);
         }
         let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
@@ -338,7 +375,7 @@ impl Control {
             }
         }
         let command = Command::Stack(StackCommand::Begin(Box::new(begin)));
-        let begun = self.propose(context.first(), command).await;
+        let begun = self.handle.propose(context.first(), command).await;
         self.handle.deployments.notify_one();
         begun
     }

@@ -12,11 +12,12 @@ mod replacement;
 mod restore;
 mod settings;
 mod store_keys;
-mod stores;
+pub(super) mod stores;
 mod verification;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -28,11 +29,12 @@ use muster_core::{
     volumes,
     volumes::operations::{default_backups, default_backups::DefaultBackup},
 };
-use muster_proto::v1::{self, volumes_server::Volumes};
+use muster_proto::v1::{self, volumes_server};
 use muster_types::{host_storage::is_path, id::NodeId, validate};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
+use self::stores::BackupStores;
 use crate::{
     api::{
         RpcResult,
@@ -40,8 +42,8 @@ use crate::{
             lookup::{self, volume_name},
             request::Repetition,
         },
-        control::Control,
     },
+    handle::Handle,
     platform, status,
 };
 
@@ -54,8 +56,24 @@ const LIST_WAIT: Duration = Duration::from_millis(600);
 /// Maximum number of volumes that a message names.
 const NAMED_MAX: usize = 20;
 
+/// Serves the calls about volumes and their backups, and admits the volumes of a spec.
+#[derive(Debug)]
+pub struct VolumesApi {
+    handle: Arc<Handle>,
+    stores: BackupStores,
+}
+
+impl VolumesApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+            stores: BackupStores::new(handle),
+        }
+    }
+}
+
 #[tonic::async_trait]
-impl Volumes for Control {
+impl volumes_server::Volumes for VolumesApi {
     async fn list_volumes(
         &self,
         request: Request<v1::ListClusterVolumesRequest>,
@@ -65,7 +83,7 @@ impl Volumes for Control {
             with_sizes,
             with_former,
         } = request.into_inner();
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let names: Vec<String> = self.handle.replica.read(|state| {
             names
                 .into_iter()
@@ -105,7 +123,7 @@ impl Volumes for Control {
         &self,
         request: Request<v1::CreateClusterVolumeRequest>,
     ) -> RpcResult<v1::CreateClusterVolumeResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let v1::CreateClusterVolumeRequest { name, labels, node } = request.into_inner();
         validate::named_volume(&name, &labels).map_err(|error| status::malformed(&error))?;
         self.refresh(&name).await?;
@@ -121,14 +139,15 @@ impl Volumes for Control {
             }
             chosen_node(state, &node)
         };
-        if let Repetition::New(node) = self.inspect(context.first(), inspect)? {
+        if let Repetition::New(node) = self.handle.inspect(context.first(), inspect)? {
             let create = VolumeCommand::Create {
                 id: context.volume(),
                 name,
                 labels,
                 node,
             };
-            self.propose(context.first(), Command::Volumes(create))
+            self.handle
+                .propose(context.first(), Command::Volumes(create))
                 .await?;
         }
         Ok(Response::new(v1::CreateClusterVolumeResponse {}))
@@ -138,9 +157,9 @@ impl Volumes for Control {
         &self,
         request: Request<v1::UpdateVolumesRequest>,
     ) -> RpcResult<v1::UpdateVolumesResponse> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let warnings = self
-            .set_backups(self.context(&request)?, request.into_inner())
+            .set_backups(self.handle.context(&request)?, request.into_inner())
             .await?;
         Ok(Response::new(v1::UpdateVolumesResponse { warnings }))
     }
@@ -149,7 +168,7 @@ impl Volumes for Control {
         &self,
         request: Request<v1::DeleteVolumeRequest>,
     ) -> RpcResult<v1::DeleteVolumeResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let warnings = self.remove_volume(context, request.into_inner()).await?;
         Ok(Response::new(v1::DeleteVolumeResponse { warnings }))
     }
@@ -158,7 +177,7 @@ impl Volumes for Control {
         &self,
         request: Request<v1::ReplaceVolumeRequest>,
     ) -> RpcResult<v1::ReplaceVolumeResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         self.replace(context, request.into_inner())
             .await
             .map(Response::new)
@@ -168,8 +187,8 @@ impl Volumes for Control {
         &self,
         request: Request<v1::MoveVolumeRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
-        self.up_to_date().await?;
-        self.begin_move(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.begin_move(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -178,8 +197,8 @@ impl Volumes for Control {
         &self,
         request: Request<v1::BackUpVolumeRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
-        self.up_to_date().await?;
-        self.begin_backup(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.begin_backup(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -188,8 +207,8 @@ impl Volumes for Control {
         &self,
         request: Request<v1::RestoreVolumeRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
-        self.up_to_date().await?;
-        self.begin_restore(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.begin_restore(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -198,8 +217,8 @@ impl Volumes for Control {
         &self,
         request: Request<v1::VerifyVolumeRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
-        self.up_to_date().await?;
-        self.begin_verification(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.begin_verification(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -208,7 +227,7 @@ impl Volumes for Control {
         &self,
         request: Request<v1::GetVolumeOperationRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         self.find_operation(request.into_inner()).map(Response::new)
     }
 
@@ -216,8 +235,8 @@ impl Volumes for Control {
         &self,
         request: Request<v1::CancelVolumeOperationRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
-        self.up_to_date().await?;
-        self.cancel_operation(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.cancel_operation(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -226,16 +245,20 @@ impl Volumes for Control {
         &self,
         request: Request<v1::ListBackupsRequest>,
     ) -> RpcResult<v1::ListBackupsResponse> {
-        self.up_to_date().await?;
-        self.backups(request.into_inner()).await.map(Response::new)
+        self.handle.up_to_date().await?;
+        self.stores
+            .backups(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn put_backup_store(
         &self,
         request: Request<v1::PutBackupStoreRequest>,
     ) -> RpcResult<v1::PutBackupStoreResponse> {
-        self.up_to_date().await?;
-        self.put_store(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.stores
+            .put_store(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -244,18 +267,19 @@ impl Volumes for Control {
         &self,
         _: Request<v1::ListBackupStoresRequest>,
     ) -> RpcResult<v1::ListBackupStoresResponse> {
-        self.up_to_date().await?;
-        Ok(Response::new(self.stores()))
+        self.handle.up_to_date().await?;
+        Ok(Response::new(self.stores.stores()))
     }
 
     async fn replace_original(
         &self,
         request: Request<v1::ReplaceOriginalRequest>,
     ) -> RpcResult<v1::ReplaceOriginalResponse> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let command = muster_core::command::OperationCommand::ReplaceOriginal;
         if self.handle.replica.read(State::may_have_original) {
-            self.propose_operation(self.context(&request)?, command)
+            self.handle
+                .propose_operation(self.handle.context(&request)?, command)
                 .await?;
         }
         Ok(Response::new(v1::ReplaceOriginalResponse {}))
@@ -265,17 +289,18 @@ impl Volumes for Control {
         &self,
         request: Request<v1::DeleteBackupStoreRequest>,
     ) -> RpcResult<v1::DeleteBackupStoreResponse> {
-        self.up_to_date().await?;
-        self.remove_store(self.context(&request)?, request.into_inner())
+        self.handle.up_to_date().await?;
+        self.stores
+            .remove_store(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
 }
 
-impl Control {
+impl VolumesApi {
     /// Brings this manager's knowledge of one name up to date.
     async fn refresh(&self, name: &str) -> Result<(), Status> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         self.survey(&[name.to_owned()], false, SURVEY_WAIT).await;
         Ok(())
     }

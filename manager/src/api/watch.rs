@@ -32,7 +32,6 @@ use crate::{
             listing::{self, Down},
             lookup,
         },
-        control::Control,
     },
     changes::debounce::Debouncer,
     dispatcher::sessions::ClosedPorts,
@@ -142,14 +141,26 @@ impl<A: Clone + PartialEq + Send + 'static> Watch<A> {
     }
 }
 
-impl Control {
+/// Serves the streams that follow services, nodes and moves.
+#[derive(Debug)]
+pub(super) struct WatchApi {
+    handle: Arc<Handle>,
+}
+
+impl WatchApi {
+    pub(super) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     pub(super) async fn follow_service(
         &self,
         request: v1::WatchServiceRequest,
     ) -> Result<Streamed<v1::WatchServiceResponse>, Status> {
         let change = request.change.map(ServiceChange::try_from).transpose();
         let change = change.map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let id = self
             .handle
             .replica
@@ -172,7 +183,7 @@ impl Control {
                 ));
             }
         };
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let id = self
             .handle
             .replica
@@ -195,7 +206,7 @@ impl Control {
                 all.len()
             )));
         }
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let place = self.handle.streams.admit()?;
         Ok(moves(&self.handle, all, place))
     }

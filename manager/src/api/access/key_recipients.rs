@@ -7,12 +7,13 @@ use muster_core::{
 use muster_types::node::NodeState;
 use tonic::Status;
 
-use crate::{api::control::Control, names::NodeNames};
+use super::AccessApi;
+use crate::names::NodeNames;
 
 /// A status travels in a header of limited size.
 const DOUBTS_MAX: usize = 8;
 
-impl Control {
+impl AccessApi {
     pub(super) fn check_recipients(&self, trusted: &[String]) -> Result<(), Status> {
         let health = self.handle.voter_health();
         self.handle.replica.read(|state| {

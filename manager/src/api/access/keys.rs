@@ -21,23 +21,22 @@ use muster_types::{
 };
 use tonic::{Request, Status};
 
-use super::RequestContext;
+use super::{AccessApi, RequestContext};
 use crate::{
-    api::control::Control,
     ca::{bootstrap, unlock},
     names::NodeNames,
     status,
 };
 
-impl Control {
+impl AccessApi {
     pub(super) async fn drive_rotation(
         &self,
         request: Request<v1::RotateKeysRequest>,
     ) -> Result<v1::RotateKeysResponse, Status> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let has_token = request.extensions().get::<AccessToken>().is_some();
         let request = request.into_inner();
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         if has_token
             && request.action() != Action::Inspect
             && self
@@ -55,8 +54,9 @@ impl Control {
             Action::Check => self.check_recipients(&request.trusted).map(|()| None)?,
             Action::Begin => {
                 self.check_recipients(&request.trusted)?;
-                self.check_stores_current().await?;
-                self.propose(context.first(), KeyCommand::Begin.into())
+                self.stores.check_stores_current().await?;
+                self.handle
+                    .propose(context.first(), KeyCommand::Begin.into())
                     .await?;
                 None
             }
@@ -74,7 +74,8 @@ impl Control {
             }
             Action::ReplaceStore => {
                 let password = request.secrets.clone().unwrap_or_default().password;
-                self.prepare_new_keys(&request.store, &password)
+                self.stores
+                    .prepare_new_keys(&request.store, &password)
                     .await?
                     .map(Command::from)
             }
@@ -114,7 +115,8 @@ impl Control {
         {
             let sealed = unlock::seal(&self.handle.config.cluster_key, &key)
                 .map_err(|error| Status::internal(error.to_string()))?;
-            self.propose(context.first(), Command::SetUnlockKey(Some(sealed)))
+            self.handle
+                .propose(context.first(), Command::SetUnlockKey(Some(sealed)))
                 .await?;
         }
         if self.handle.unlock_key() != Ok(Some(key)) {
@@ -178,6 +180,7 @@ impl Control {
         };
         if matches!(state.keys().stage(), Some(RotationStage::ClusterKey { .. })) {
             let all = self
+                .exposed_secrets
                 .user_credentials(state, |_| true)
                 .filter_map(|one| key.fingerprint(one.key, &one.content));
             let new: Vec<_> = all
@@ -207,49 +210,13 @@ impl Control {
         }))
     }
 
-    fn exposed(
-        &self,
-        state: &State,
-        is_wanted: fn(ExposedKind) -> bool,
-    ) -> Vec<(ExposedKind, String)> {
-        let known = state.keys();
-        let mut all = keys::exposed(state, self.handle.platform.clock.now());
-        let returned = self.user_credentials(state, is_wanted).filter(|one| {
-            one.key == known.current() && self.is_exposed_content(state, &one.content)
-        });
-        for secret in returned.map(|one| (one.kind, one.name)) {
-            if !all.contains(&secret) {
-                all.push(secret);
-            }
-        }
-        all.retain(|(kind, _)| is_wanted(*kind));
-        all
-    }
-
-    /// Leaves out configs, which are mostly public, and the entries that stay listed whatever the user does.
-    pub(in crate::api) fn exposed_credentials(&self, state: &State) -> u32 {
-        use ExposedKind::{
-            AcmeBinding, LogSink, OwnCertificate, Registry, Secret, ServiceRegistry,
-        };
-        if state.keys().finished_at.is_none() {
-            return 0;
-        }
-        let counted = self.exposed(state, |kind| {
-            matches!(
-                kind,
-                Secret | Registry | ServiceRegistry | OwnCertificate | AcmeBinding | LogSink
-            )
-        });
-        u32::try_from(counted.len()).unwrap_or(u32::MAX)
-    }
-
     fn rotation(&self, state: &State) -> v1::RotateKeysResponse {
         let names = NodeNames::new(state);
         let is_rotating = state.keys().rotation.is_some();
         let exposed = if is_rotating {
             Vec::new()
         } else {
-            self.exposed(state, |_| true)
+            self.exposed_secrets.exposed(state, |_| true)
         };
         v1::RotateKeysResponse {
             is_rotating,

@@ -14,8 +14,8 @@ use muster_types::{
 };
 use tonic::{Request, Status};
 
-use super::invalid;
-use crate::api::{authorization::CallerName, control::Control};
+use super::{AccessApi, invalid};
+use crate::api::authorization::CallerName;
 
 /// Each call is compared with all of them.
 const SUBNETS_MAX: usize = 100;
@@ -69,7 +69,7 @@ fn subnets<T>(list: &str, request: &Request<T>) -> Result<Vec<AddressRange>, Sta
     Ok(subnets)
 }
 
-impl Control {
+impl AccessApi {
     fn check_sink(&self, state: &State, address: &SinkAddress) -> Result<(), Status> {
         match (address, self.handle.route_tables.sink_url(state, address)) {
             (SinkAddress::Secret(name), None) => {
@@ -138,7 +138,8 @@ impl Control {
                     "the dashboard needs a host name of its own; write one like muster.example.com",
                 ));
             }
-            self.check_route_ports(preflight, &state.routing().settings.proxy.ports())
+            self.routes
+                .check_route_ports(preflight, &state.routing().settings.proxy.ports())
                 .await?;
         }
         Ok(AccessChange {

@@ -13,8 +13,8 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::{STACKS_MAX, check_stack, invalid};
-use crate::{api::control::Control, notifier, status};
+use super::{AccessApi, STACKS_MAX, check_stack, invalid};
+use crate::{notifier, status};
 
 const DELAYS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 /// A forgotten silence has to end.
@@ -47,9 +47,10 @@ fn reject_if(is_wrong: bool, why: &str) -> Result<(), Status> {
     }
 }
 
-impl Control {
+impl AccessApi {
     async fn webhook(&self, name: &str) -> Result<Webhook, Status> {
         let found = self
+            .handle
             .read(|state| state.access().webhooks.get(name).cloned())
             .await?
             .into_inner();
@@ -82,7 +83,7 @@ impl Control {
             webhook.format == WebhookFormat::Heartbeat && !webhook.stacks.is_empty(),
             "a heartbeat is about the whole cluster; leave out --stack",
         )?;
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         notifier::url(&self.handle, &webhook).map_err(Status::failed_precondition)?;
         Ok(AccessCommand::AddWebhook {
             name: access::check_name(&request.name).map_err(invalid)?,

@@ -7,17 +7,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::{
-    api::{Streamed, control::Control},
-    storage::backup,
-};
+use super::ClusterApi;
+use crate::{api::Streamed, storage::backup};
 
 /// Maximum chunks of a backup between the writer and the connection.
 const PIECES_WAITING_MAX: usize = 4;
 
-impl Control {
+impl ClusterApi {
     pub(in crate::api) async fn stream_backup(&self) -> Result<Streamed<v1::BackupChunk>, Status> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let place = self.handle.streams.admit()?;
         let (out, pieces) = mpsc::channel(PIECES_WAITING_MAX);
         let state = self.handle.replica.read(State::clone);

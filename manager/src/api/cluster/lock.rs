@@ -7,8 +7,9 @@ use muster_proto::{
 };
 use tonic::{Request, Response, Status};
 
+use super::ClusterApi;
 use crate::{
-    api::{RpcResult, common::request::Repetition, control::Control},
+    api::{RpcResult, common::request::Repetition},
     ca::{SealError, unlock},
     status,
 };
@@ -16,12 +17,12 @@ use crate::{
 const UNLOCKED: &str = "the managers are not locked, so there is no key to replace; lock them with `muster cluster \
                         update --autolock true`";
 
-impl Control {
+impl ClusterApi {
     pub(in crate::api) async fn change_lock(
         &self,
         request: Request<v1::GetUnlockKeyRequest>,
     ) -> RpcResult<v1::GetUnlockKeyResponse> {
-        let context = self.context(&request)?;
+        let context = self.handle.context(&request)?;
         let change = request.get_ref().change();
         // Two users who lock the managers at the same time get the same key.
         let _permit = match change {
@@ -30,14 +31,14 @@ impl Control {
                 self.handle.manager_changes.acquire().await.ok()
             }
         };
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let former = self.handle.unlock_key().map_err(|error| broken(&error))?;
         let is_locked = |state: &State| {
             let cluster = state.cluster();
             let cluster = cluster.ok_or_else(|| status::rejected(&Rejection::NoCluster))?;
             Ok(cluster.unlock_key.is_some())
         };
-        if let Repetition::New(is_locked) = self.inspect(context.first(), is_locked)? {
+        if let Repetition::New(is_locked) = self.handle.inspect(context.first(), is_locked)? {
             let key = match (change, is_locked) {
                 (LockChange::Unspecified, _)
                 | (LockChange::On, true)
@@ -52,7 +53,8 @@ impl Control {
                 }
                 (LockChange::Off, true) => None,
             };
-            self.propose(context.first(), Command::SetUnlockKey(key))
+            self.handle
+                .propose(context.first(), Command::SetUnlockKey(key))
                 .await?;
             return self.unlock_key(former);
         }

@@ -9,17 +9,15 @@ use muster_core::{
 use muster_proto::v1::{self, rebalance_response as wire};
 use tonic::Status;
 
+use super::ClusterApi;
 use crate::{
-    api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
-    },
+    api::common::request::{Repetition, RequestContext},
     names::NodeNames,
     status,
 };
 
-impl Control {
-    pub(in crate::api) async fn even_out(
+impl ClusterApi {
+    pub(in crate::api) async fn rebalance(
         &self,
         context: RequestContext,
         request: v1::RebalanceRequest,
@@ -30,11 +28,11 @@ impl Control {
                 "a rebalance of {moves_max} moves cannot be made; request 1 to {MOVES_MAX}"
             )));
         }
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
         let inspect = |state: &State| Ok(rebalance::rebalance(state, &liveness, now, moves_max));
-        let mut plan = match self.inspect(context.first(), inspect)? {
+        let mut plan = match self.handle.inspect(context.first(), inspect)? {
             Repetition::Done(_) => return Ok(self.handle.replica.read(begun)),
             Repetition::New(plan) => plan,
         };

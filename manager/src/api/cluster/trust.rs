@@ -11,11 +11,9 @@ use muster_proto::{join_token::JoinToken, v1};
 use muster_types::{node::Role, time::Timestamp, trust::Token};
 use tonic::Status;
 
+use super::ClusterApi;
 use crate::{
-    api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
-    },
+    api::common::request::{Repetition, RequestContext},
     ca::bootstrap,
     names::NodeNames,
     status,
@@ -39,7 +37,7 @@ enum TokenKind {
     },
 }
 
-impl Control {
+impl ClusterApi {
     pub(in crate::api) async fn join_token(
         &self,
         context: RequestContext,
@@ -55,9 +53,10 @@ impl Control {
             v1::Role::Manager => Role::Manager,
         };
         let kind = kind(&request)?;
-        self.up_to_date().await?;
-        if let Repetition::New(held) =
-            self.inspect(context.first(), |state| Ok(standing(state, role)))?
+        self.handle.up_to_date().await?;
+        if let Repetition::New(held) = self
+            .handle
+            .inspect(context.first(), |state| Ok(standing(state, role)))?
             && (kind != TokenKind::Standing || held.is_none())
         {
             let token = self.make(context, role, kind);
@@ -66,7 +65,8 @@ impl Control {
             } else {
                 OtherTokens::Kept
             };
-            self.propose(context.first(), Command::CreateToken { token, others })
+            self.handle
+                .propose(context.first(), Command::CreateToken { token, others })
                 .await?;
         }
         self.handle.replica.read(|state| {
@@ -115,25 +115,27 @@ impl Control {
         })
     }
 
-    pub(in crate::api) async fn rotate(
+    pub(in crate::api) async fn rotate_ca(
         &self,
         context: RequestContext,
         request: v1::RotateCaRequest,
     ) -> Result<v1::RotateCaResponse, Status> {
-        self.up_to_date().await?;
+        self.handle.up_to_date().await?;
         if request.begin
-            && let Repetition::New((cluster, present)) = self.inspect(context.first(), |state| {
-                let cluster = state.cluster().zip(state.authority());
-                cluster
-                    .map(|(cluster, present)| (cluster.id, present.clone()))
-                    .ok_or_else(|| status::rejected(&Rejection::NoCluster))
-            })?
+            && let Repetition::New((cluster, present)) =
+                self.handle.inspect(context.first(), |state| {
+                    let cluster = state.cluster().zip(state.authority());
+                    cluster
+                        .map(|(cluster, present)| (cluster.id, present.clone()))
+                        .ok_or_else(|| status::rejected(&Rejection::NoCluster))
+                })?
         {
             let now = self.handle.platform.clock.now();
             let authority =
                 bootstrap::succeed(&present, &self.handle.config.cluster_key, cluster, now);
             let authority = authority.map_err(|error| status::unsigned(&error))?;
-            self.propose(context.first(), Command::RotateRoot { authority })
+            self.handle
+                .propose(context.first(), Command::RotateRoot { authority })
                 .await?;
         }
         self.handle.replica.read(progress)

@@ -8,7 +8,7 @@ use muster_proto::v1::{NodeSilence, VolumeResponse, volume_request::Request};
 use muster_types::id::NodeId;
 use tokio::time::{sleep, timeout};
 
-use crate::api::control::Control;
+use crate::handle::Handle;
 
 /// Maximum wait for a node. Its engine may hang.
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
@@ -17,13 +17,13 @@ const SESSION_POLL: Duration = Duration::from_millis(200);
 
 type NodeResponse = Result<VolumeResponse, NodeSilence>;
 
-impl Control {
+impl Handle {
     /// Returns each node's name and response.
     pub(in crate::api) async fn query_nodes(
         &self,
         request: &Request,
     ) -> Vec<(String, NodeResponse)> {
-        let nodes = self.handle.replica.read(|state| {
+        let nodes = self.replica.read(|state| {
             state
                 .nodes()
                 .map(|node| (node.id, node_name(state, node.id)))
@@ -38,8 +38,8 @@ impl Control {
 
     /// Waits for a node that is not down. It has no session just after a restart or a change of leader.
     pub(in crate::api) async fn query_node(&self, id: NodeId, request: &Request) -> NodeResponse {
-        while !self.handle.leases.down_now().contains(&id) {
-            if let Some(session) = self.handle.sessions.volumes_of(id) {
+        while !self.leases.down_now().contains(&id) {
+            if let Some(session) = self.sessions.volumes_of(id) {
                 match session.exchange(request.clone()).await {
                     Ok(response) if response.error.is_none() => return Ok(response),
                     Ok(_) => return Err(NodeSilence::EngineFailed),

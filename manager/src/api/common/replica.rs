@@ -1,17 +1,22 @@
 //! The way from a call to the replicated state and back.
 
-use muster_core::{apply, command::Command, volumes::backup_settings};
+use muster_core::{
+    apply,
+    command::{Command, OperationCommand},
+    state::State,
+    volumes::backup_settings,
+};
 use muster_types::{id::RequestId, version::Version};
-use tonic::Status;
+use tonic::{Response, Status};
 
-use crate::{api::control::Control, status};
+use super::request::RequestContext;
+use crate::{api::RpcResult, handle::Handle, status};
 
-impl Control {
+impl Handle {
     /// Waits for a read index. Reads after it see every change that was acknowledged before the
     /// call.
     pub(in crate::api) async fn up_to_date(&self) -> Result<(), Status> {
-        self.handle
-            .replica
+        self.replica
             .barrier()
             .await
             .map_err(|error| status::unproposed(&error))
@@ -23,12 +28,11 @@ impl Control {
         request: RequestId,
         command: Command,
     ) -> Result<Version, Status> {
-        self.handle
-            .replica
+        self.replica
             .read(|state| apply::check_first(state, &command))
             .map_err(|rejection| status::rejected(&rejection))?;
         self.store_backup_settings(&command).await?;
-        let outcome = self.handle.replica.propose_as(request, command).await;
+        let outcome = self.replica.propose_as(request, command).await;
         outcome
             .map_err(|error| status::unproposed(&error))
             .and_then(status::accepted)
@@ -45,7 +49,7 @@ impl Control {
                 | Command::Stack(_)
                 | Command::Volumes(_)
         );
-        let replica = &self.handle.replica;
+        let replica = &self.replica;
         if !is_concerned || replica.read(|state| state.volumes().pinned().next().is_none()) {
             return Ok(());
         }
@@ -53,6 +57,24 @@ impl Control {
             let stored = replica.propose(change.into()).await;
             stored.map_err(|error| status::unproposed(&error))?;
         }
+        Ok(())
+    }
+
+    /// Waits for a read index, and responds with the result of `read`.
+    pub(in crate::api) async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> RpcResult<T> {
+        self.up_to_date().await?;
+        Ok(Response::new(self.replica.read(read)))
+    }
+
+    /// Proposes a command about operations on volumes, and wakes the loop that carries them out.
+    pub(in crate::api) async fn propose_operation(
+        &self,
+        context: RequestContext,
+        command: OperationCommand,
+    ) -> Result<(), Status> {
+        let command = Command::from(command);
+        self.propose(context.first(), command).await?;
+        self.operations.notify_one();
         Ok(())
     }
 }

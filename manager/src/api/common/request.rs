@@ -13,7 +13,7 @@ use muster_types::{
 };
 use tonic::{Request, Status};
 
-use crate::{api::control::Control, ca, platform::Random, raft::LEASE, status};
+use crate::{ca, handle::Handle, platform::Random, raft::LEASE, status};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) struct RequestContext(RequestId);
@@ -78,15 +78,14 @@ pub(in crate::api) enum Repetition<T> {
     New(T),
 }
 
-impl Control {
+impl Handle {
     /// Reads the basis of a request from the state, unless the request was carried out before.
     pub(in crate::api) fn inspect<T>(
         &self,
         request: RequestId,
         inspect: impl FnOnce(&State) -> Result<T, Status>,
     ) -> Result<Repetition<T>, Status> {
-        self.handle
-            .replica
+        self.replica
             .read(|state| match state.first_outcome(request) {
                 Some(first) => status::accepted(first).map(Repetition::Done),
                 None => inspect(state).map(Repetition::New),
@@ -103,8 +102,8 @@ impl Control {
         request: RequestId,
         inspect: impl Fn(&State) -> Result<T, Status>,
     ) -> Result<Repetition<T>, Status> {
-        if self.handle.quorum_contact.has_caught_up(LEASE)
-            && !self.handle.replica.has_old_format()
+        if self.quorum_contact.has_caught_up(LEASE)
+            && !self.replica.has_old_format()
             && let Ok(known) = self.inspect(request, &inspect)
         {
             return Ok(known);
@@ -117,7 +116,7 @@ impl Control {
         &self,
         request: &Request<T>,
     ) -> Result<RequestContext, Status> {
-        RequestContext::of(request, &*self.handle.platform.random)
+        RequestContext::of(request, &*self.platform.random)
     }
 }
 

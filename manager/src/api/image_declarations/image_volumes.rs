@@ -22,12 +22,12 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::api::control::Control;
+use super::ImageInspector;
 
 /// Maximum number of directories in a message. The others are counted.
 const TARGETS_MAX: usize = 4;
 
-impl Control {
+impl ImageInspector {
     /// Returns warnings.
     pub(in crate::api) async fn keep_image_volumes(
         &self,

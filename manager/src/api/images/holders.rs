@@ -70,7 +70,7 @@ impl ImageService {
         node: NodeId,
     ) -> Result<v1::BlobStatus, Status> {
         let blobs: BTreeSet<_> = image.blobs().collect();
-        let down = self.control.handle.leases.down_now();
+        let down = self.handle.leases.down_now();
         let related = state
             .images()
             .iter()
@@ -102,7 +102,7 @@ impl ImageService {
         state: &State,
         image: &ClusterImage,
     ) -> std::iter::Take<std::vec::IntoIter<NodeId>> {
-        images::candidates(state, &self.control.handle.leases.down_now(), image)
+        images::candidates(state, &self.handle.leases.down_now(), image)
             .into_iter()
             .take(ATTEMPTS_MAX)
     }
@@ -166,7 +166,7 @@ impl ImageService {
 
     /// The leader's loop.
     pub async fn keep_copies(&self) -> Infallible {
-        let handle = &self.control.handle;
+        let handle = &self.handle;
         let mut last = None::<(BTreeSet<NodeId>, Instant)>;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -200,7 +200,7 @@ impl ImageService {
     /// Brings the images that services need, and that no node holds, from the backup stores to the
     /// leader's host. Returns whether that has happened.
     async fn restore_lost(&self, state: &State, lost: &BTreeSet<&str>) -> bool {
-        let config = &self.control.handle.config;
+        let config = &self.handle.config;
         let lost = images::needed(state)
             .into_iter()
             .filter(|image| lost.contains(image.digest.as_str()));
@@ -241,8 +241,8 @@ impl ImageService {
     async fn repair(&self, up: &BTreeSet<NodeId>) -> Result<Duration, Status> {
         let mut delay = PASS_INTERVAL;
         self.expire().await?;
-        let handle = &self.control.handle;
-        let state = self.control.handle.state().await?;
+        let handle = &self.handle;
+        let state = self.handle.state().await?;
         let mut lost = BTreeSet::new();
         for image in state.images().iter().rev() {
             let copies = self.replicate(&state, image).await;

@@ -66,8 +66,8 @@ impl ImageService {
         &self,
         request: Request<v1::RemoveClusterImagesRequest>,
     ) -> Result<v1::RemoveClusterImagesResponse, Status> {
-        let context = self.control.context(&request)?;
-        let before = self.control.handle.state().await?;
+        let context = self.handle.context(&request)?;
+        let before = self.handle.state().await?;
         let request = request.into_inner();
         let scope = match request.unused() {
             Unused::None => None,
@@ -91,7 +91,7 @@ impl ImageService {
         if !names.is_empty() {
             let command =
                 Command::from(scope.map_or(ImageCommand::Remove { names }, ImageCommand::Prune));
-            self.control.propose(context.first(), command).await?;
+            self.handle.propose(context.first(), command).await?;
             self.free(&before, &mut response).await;
         }
         Ok(response)
@@ -99,7 +99,7 @@ impl ImageService {
 
     /// Has the nodes remove the blobs that only images of the state `before` had. Otherwise they go when they are old.
     async fn free(&self, before: &State, response: &mut v1::RemoveClusterImagesResponse) {
-        let handle = &self.control.handle;
+        let handle = &self.handle;
         let pushes = self.pushes.lock().await;
         let Ok(state) = handle.state().await else {
             response.is_delayed = true;
@@ -152,7 +152,7 @@ impl ImageService {
 
     /// Notes the images that have become unused, and removes those that have long been.
     pub(super) async fn expire(&self) -> Result<(), Status> {
-        let handle = &self.control.handle;
+        let handle = &self.handle;
         let state = handle.state().await?;
         let scope = PruneScope::Expired(handle.platform.clock.now());
         if unused::pruned(&state, scope) != state.images() {

@@ -16,11 +16,11 @@ use muster_types::{
 };
 use tonic::Status;
 
+use super::RoutesApi;
 use crate::{
     api::{
         RpcResult,
         common::{changes, lookup, request::RequestContext},
-        control::Control,
     },
     leader::routes::{open_zone, open_zone_of},
     status,
@@ -121,7 +121,7 @@ fn changed_spec(
     Ok(spec)
 }
 
-impl Control {
+impl RoutesApi {
     pub(super) async fn put_zone(
         &self,
         context: RequestContext,

@@ -8,9 +8,10 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::{api::control::Control, ca::registry_credentials, status};
+use super::ServicesApi;
+use crate::{ca::registry_credentials, status};
 
-impl Control {
+impl ServicesApi {
     /// Gives the spec the credentials that were sent, or else those that the service has. Returns all
     /// credentials for its image, in the order in which to try them.
     pub(super) async fn take_credentials(
@@ -36,7 +37,7 @@ impl Control {
                 .map(|kept| registry_credentials::open(key, kept));
             // Each encryption gives other bytes, which would look like a change.
             if known.and_then(Result::ok).as_ref() != Some(&login) {
-                warnings.extend(self.confirm(&mut login).await?);
+                warnings.extend(self.registry_credentials.confirm(&mut login).await?);
                 let secret = registry_credentials::seal(key, &login).map_err(internal)?;
                 let RegistryCredentials {
                     registry, username, ..

@@ -32,13 +32,11 @@ use muster_types::{
 use tokio::sync::{Mutex, OnceCell};
 use tonic::Status;
 
+use super::StacksApi;
 use crate::{
-    api::{
-        common::{
-            admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
-            changes::{self, Remarks},
-        },
-        control::Control,
+    api::common::{
+        admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
+        changes::{self, Remarks},
     },
     platform::preflight::Preflight,
     status,
@@ -84,7 +82,7 @@ fn check_unique<'a>(
     Ok(unique)
 }
 
-impl Control {
+impl StacksApi {
     pub(super) async fn admit_stack(
         &self,
         stack: &str,
@@ -139,7 +137,8 @@ impl Control {
                 request.files.iter().any(|file| file.key() == key)
             };
             services.iter().try_for_each(|(service, _)| {
-                self.check_route_files(state, &service.spec, is_uploaded)
+                self.routes
+                    .check_route_files(state, &service.spec, is_uploaded)
             })
         })?;
         let preflight = SharedResolutions {
@@ -245,7 +244,7 @@ impl Control {
                 health_check: options.needs_health_check && built.is_none(),
             }),
         };
-        let admitted = self.admit(candidate).await;
+        let admitted = self.services.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
         if let Some(built) = built {

@@ -15,13 +15,16 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::admission::{about, invalid};
+use super::{
+    StacksApi,
+    admission::{about, invalid},
+};
 use crate::{
-    api::{common::changes::Remarks, control::Control, files},
+    api::{common::changes::Remarks, files},
     ca, status,
 };
 
-impl Control {
+impl StacksApi {
     pub(super) fn admit_file(
         &self,
         file: v1::StackFile,
@@ -103,7 +106,7 @@ impl Control {
         content: &[u8],
         remarks: &mut Remarks,
     ) -> Result<bool, Status> {
-        if self.opened(existing)? == content {
+        if self.files.opened(existing)? == content {
             return Ok(true);
         }
         let kind = LossKind::OldSecret;

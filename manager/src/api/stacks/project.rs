@@ -12,7 +12,7 @@ use muster_types::{stack::owner, volume::Volume};
 use prost::Message as _;
 use tonic::Status;
 
-use crate::api::control::Control;
+use super::StacksApi;
 
 /// Maximum size of a request, which goes to every node. It has room for thousands of volumes.
 const REQUEST_BYTES_MAX: usize = 512 << 10;
@@ -27,7 +27,7 @@ pub(super) fn check_size(request: &v1::FindProjectRequest) -> Result<(), Status>
     )))
 }
 
-impl Control {
+impl StacksApi {
     pub(super) async fn project(&self, request: v1::FindProjectRequest) -> v1::FindProjectResponse {
         let v1::FindProjectRequest {
             stack,
@@ -46,7 +46,7 @@ impl Control {
             volumes,
             sources,
         };
-        let responses = self.query_nodes(&Request::FindProject(query)).await;
+        let responses = self.handle.query_nodes(&Request::FindProject(query)).await;
         let mut found = v1::FindProjectResponse {
             volumes: self.handle.replica.read(|state| pinned(state, &stack)),
             ..v1::FindProjectResponse::default()

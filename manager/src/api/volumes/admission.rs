@@ -24,10 +24,9 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::SURVEY_WAIT;
-use crate::api::control::Control;
+use super::{SURVEY_WAIT, VolumesApi};
 
-impl Control {
+impl VolumesApi {
     /// Rejects a spec whose tasks could never get to their volumes, and returns warnings. `current` is the service
     /// that is updated.
     pub(in crate::api) async fn admit_volumes(

@@ -9,16 +9,13 @@ use muster_proto::v1;
 use muster_types::backup::{BackupMethod, BackupPolicy, Retention};
 use tonic::Status;
 
-use super::{operations::readable, stores};
-use crate::{
-    api::{common::request::RequestContext, control::Control},
-    status,
-};
+use super::{VolumesApi, operations::readable, stores};
+use crate::{api::common::request::RequestContext, status};
 
 /// Maximum length of a backup's command, which is stored with the operation.
 const COMMAND_BYTES_MAX: usize = 16 << 10;
 
-impl Control {
+impl VolumesApi {
     pub(super) async fn begin_backup(
         &self,
         context: RequestContext,

@@ -16,16 +16,13 @@ use muster_types::id::NodeId;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::chosen_node;
-use crate::{
-    api::control::Control,
-    dispatcher::volume_requests::{confirm_current, expiry},
-};
+use super::{VolumesApi, chosen_node};
+use crate::dispatcher::volume_requests::{confirm_current, expiry};
 
 /// Maximum wait for a node. Its engine may hang.
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
 
-impl Control {
+impl VolumesApi {
     /// No names stand for all volumes.
     pub(super) async fn list_former(&self, names: &[String]) -> v1::FormerDataList {
         let nodes: Vec<_> = self.handle.replica.read(|state| {
@@ -44,7 +41,7 @@ impl Control {
             requests.collect()
         });
         let queries = nodes.iter().map(async |(node, _, request)| {
-            let response = timeout(RESPONSE_MAX, self.query_node(*node, request)).await;
+            let response = timeout(RESPONSE_MAX, self.handle.query_node(*node, request)).await;
             response.ok()?.ok()
         });
         let responses = join_all(queries.collect::<Vec<_>>()).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     cluster::liveness::ClusterView,
-    command::{Command, OperationCommand},
+    command::OperationCommand,
     rejection::OperationError,
     services::members,
     state::{OperationFailure, OperationKind, OperationSpec, State, VolumeOperation},
@@ -22,17 +22,14 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::{check_exists, check_local, chosen_node, rejected, volume_name};
+use super::{VolumesApi, check_exists, check_local, chosen_node, rejected, volume_name};
 use crate::{
-    api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
-    },
+    api::common::request::{Repetition, RequestContext},
     leader::operations::jobs,
     status,
 };
 
-impl Control {
+impl VolumesApi {
     pub(super) async fn begin_move(
         &self,
         context: RequestContext,
@@ -65,7 +62,8 @@ impl Control {
             .handle
             .replica
             .read(|state| state.nodes().map(|node| node.id).collect());
-        futures_util::future::join_all(nodes.into_iter().map(|node| self.known_state(node))).await;
+        futures_util::future::join_all(nodes.into_iter().map(|node| self.handle.known_state(node)))
+            .await;
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
         let inspect = |state: &State| {
@@ -77,22 +75,12 @@ impl Control {
             moves::check_beginning(state, &spec).map_err(rejected)?;
             Ok(spec)
         };
-        if let Repetition::New(spec) = self.inspect(context.first(), inspect)? {
-            self.propose_operation(context, OperationCommand::Begin(spec))
+        if let Repetition::New(spec) = self.handle.inspect(context.first(), inspect)? {
+            self.handle
+                .propose_operation(context, OperationCommand::Begin(spec))
                 .await?;
         }
         self.show_operation(context.operation())
-    }
-
-    pub(super) async fn propose_operation(
-        &self,
-        context: RequestContext,
-        command: OperationCommand,
-    ) -> Result<(), Status> {
-        let command = Command::from(command);
-        self.propose(context.first(), command).await?;
-        self.handle.operations.notify_one();
-        Ok(())
     }
 
     pub(super) async fn cancel_operation(
@@ -116,15 +104,16 @@ impl Control {
                 .map(|row| row.spec.id)
                 .ok_or_else(idle)
         };
-        if let Repetition::New(id) = self.inspect(context.first(), active)? {
-            self.propose_operation(
-                context,
-                OperationCommand::Fail {
-                    id,
-                    failure: OperationFailure::Cancelled,
-                },
-            )
-            .await?;
+        if let Repetition::New(id) = self.handle.inspect(context.first(), active)? {
+            self.handle
+                .propose_operation(
+                    context,
+                    OperationCommand::Fail {
+                        id,
+                        failure: OperationFailure::Cancelled,
+                    },
+                )
+                .await?;
         }
         self.handle.replica.read(|state| {
             let cancelled = state

@@ -18,12 +18,9 @@ use muster_proto::{
 use muster_types::{host_storage::is_path, id::NodeId, validate, volume::VolumeCopy};
 use tonic::Status;
 
-use super::{check_exists, chosen_node, former::check_keeps_data, volume_name};
+use super::{VolumesApi, check_exists, chosen_node, former::check_keeps_data, volume_name};
 use crate::{
-    api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
-    },
+    api::common::request::{Repetition, RequestContext},
     dispatcher::volume_requests::confirm_current,
     status,
 };
@@ -35,7 +32,7 @@ struct RemovalTarget {
     request: Remove,
 }
 
-impl Control {
+impl VolumesApi {
     /// Returns warnings.
     pub(super) async fn remove_volume(
         &self,
@@ -59,8 +56,9 @@ impl Control {
         };
         let sessions = self.handle.sessions.volumes();
         let down = self.handle.leases.down_now();
-        let Repetition::New(targets) =
-            self.inspect(context.first(), |state| targets(state, &down, &request))?
+        let Repetition::New(targets) = self
+            .handle
+            .inspect(context.first(), |state| targets(state, &down, &request))?
         else {
             return Ok(Vec::new());
         };
@@ -148,7 +146,8 @@ impl Control {
         let command = VolumeCommand::Remove {
             name: name.to_owned(),
         };
-        self.propose(context.first(), Command::Volumes(command))
+        self.handle
+            .propose(context.first(), Command::Volumes(command))
             .await?;
         // The nodes report the markers that they keep only while somebody looks for the path.
         if is_on_host {

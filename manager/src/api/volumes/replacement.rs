@@ -22,12 +22,9 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::{SURVEY_WAIT, check_exists, check_local, chosen_node, volume_name};
+use super::{SURVEY_WAIT, VolumesApi, check_exists, check_local, chosen_node, volume_name};
 use crate::{
-    api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
-    },
+    api::common::request::{Repetition, RequestContext},
     status,
 };
 
@@ -41,7 +38,7 @@ struct Replacement<'a> {
     users: VolumeUsers<'a>,
 }
 
-impl Control {
+impl VolumesApi {
     pub(super) async fn replace(
         &self,
         context: RequestContext,
@@ -95,7 +92,7 @@ impl Control {
         };
         let mut response = v1::ReplaceVolumeResponse::default();
         let mut chosen = None;
-        if let Repetition::New((node, warnings)) = self.inspect(context.first(), inspect)? {
+        if let Repetition::New((node, warnings)) = self.handle.inspect(context.first(), inspect)? {
             chosen = node;
             response.warnings = warnings;
             if let Some(content) = content {
@@ -105,7 +102,8 @@ impl Control {
                     node,
                     content,
                 };
-                self.propose(context.first(), Command::Volumes(replace))
+                self.handle
+                    .propose(context.first(), Command::Volumes(replace))
                     .await?;
                 // The node puts the data in its place.
                 self.survey(std::slice::from_ref(name), false, SURVEY_WAIT)

@@ -9,24 +9,21 @@ use muster_proto::v1::{self, stored_backup::Origin};
 use muster_types::{id::NodeId, mount::plain_path, node::NodeState, validate};
 use tonic::Status;
 
-use super::{check_local, chosen_node, operations::target, volume_name};
+use super::{VolumesApi, check_local, chosen_node, operations::target, volume_name};
 use crate::{
-    api::{
-        common::request::{Repetition, RequestContext},
-        control::Control,
-    },
+    api::common::request::{Repetition, RequestContext},
     ca::backup_stores,
     leader::operations::{choice::Listing, jobs},
     status,
 };
 
-impl Control {
+impl VolumesApi {
     pub(super) async fn begin_restore(
         &self,
         context: RequestContext,
         request: v1::RestoreVolumeRequest,
     ) -> Result<v1::VolumeOperation, Status> {
-        if let Repetition::Done(_) = self.inspect(context.first(), |_| Ok(()))? {
+        if let Repetition::Done(_) = self.handle.inspect(context.first(), |_| Ok(()))? {
             return self.show_operation(context.operation());
         }
         let of = self
@@ -49,6 +46,7 @@ impl Control {
             }
         });
         let (store, found) = self
+            .stores
             .read_repositories(&group, &request.store, &request.backup_id)
             .await?;
         let listing = Listing {

@@ -13,15 +13,16 @@ use muster_types::backup::{
 use tonic::Status;
 
 use super::{
+    VolumesApi,
     backup::{check_command, command_service},
     check_exists, check_local, rejected, volume_name,
 };
-use crate::api::{common::request::RequestContext, control::Control};
+use crate::api::common::request::RequestContext;
 
 /// Maximum number of volumes in one request. Each gets a copy of the commands.
 const VOLUMES_MAX: usize = 16;
 
-impl Control {
+impl VolumesApi {
     /// Returns warnings.
     pub(super) async fn set_backups(
         &self,
@@ -55,7 +56,8 @@ impl Control {
             };
             names.iter().map(change).collect::<Result<_, Status>>()
         })?;
-        self.propose_operation(context, OperationCommand::SetBackups(changes))
+        self.handle
+            .propose_operation(context, OperationCommand::SetBackups(changes))
             .await?;
         Ok(replica.read(|state| warnings(state, &names)))
     }

@@ -10,10 +10,10 @@ use muster_proto::v1::{self, volume_job::Action};
 use muster_types::backup::key_directory;
 use tonic::Status;
 
-use super::stores::{PASSWORD_CHARS, for_restic};
-use crate::{api::control::Control, ca::backup_stores};
+use super::stores::{BackupStores, PASSWORD_CHARS, for_restic};
+use crate::ca::backup_stores;
 
-impl Control {
+impl BackupStores {
     /// A store that cannot be reached must not delay the other keys.
     pub(in crate::api) async fn check_stores_current(&self) -> Result<(), Status> {
         let stores = self

@@ -1,6 +1,6 @@
 //! Backup stores, and the backups in them. The leader's host reads a store itself.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use muster_core::{
     command::OperationCommand,
@@ -23,14 +23,12 @@ use tonic::Status;
 
 use super::{backup_status::BackupStatuses, rejected, store_keys, volume_name};
 use crate::{
-    api::{
-        common::{
-            changes,
-            request::{Repetition, RequestContext},
-        },
-        control::Control,
+    api::common::{
+        changes,
+        request::{Repetition, RequestContext},
     },
     ca::backup_stores,
+    handle::Handle,
     leader::operations::choice,
     status,
 };
@@ -70,7 +68,19 @@ fn check_unique(
         })
 }
 
-impl Control {
+/// Adds and removes backup stores, manages their keys, and reads the backups in them.
+#[derive(Debug)]
+pub(in crate::api) struct BackupStores {
+    handle: Arc<Handle>,
+}
+
+impl BackupStores {
+    pub(in crate::api) fn new(handle: &Arc<Handle>) -> Self {
+        Self {
+            handle: Arc::clone(handle),
+        }
+    }
+
     pub(super) async fn put_store(
         &self,
         context: RequestContext,
@@ -79,7 +89,7 @@ impl Control {
         let is_update = request.is_update;
         let replaces_original = request.replaces_original;
         let mut warnings = Vec::new();
-        if let Repetition::New(mut store) = self.inspect(context.first(), |state| {
+        if let Repetition::New(mut store) = self.handle.inspect(context.first(), |state| {
             self.requested_store(state, request)
         })? {
             if store.successor.is_none() {
@@ -153,7 +163,8 @@ impl Control {
                     store.url
                 ));
             }
-            self.propose_operation(context, OperationCommand::PutStore { store, is_update })
+            self.handle
+                .propose_operation(context, OperationCommand::PutStore { store, is_update })
                 .await?;
         }
         Ok(v1::PutBackupStoreResponse { warnings })
@@ -245,11 +256,12 @@ impl Control {
         let replica = &self.handle.replica;
         let loss = replica.read(|state| of_removal(state, &request.name, now));
         changes::require_consent(loss)?;
-        self.propose_operation(
-            context,
-            OperationCommand::RemoveStore { name: request.name },
-        )
-        .await?;
+        self.handle
+            .propose_operation(
+                context,
+                OperationCommand::RemoveStore { name: request.name },
+            )
+            .await?;
         Ok(v1::DeleteBackupStoreResponse {})
     }
 

@@ -9,10 +9,12 @@ use muster_proto::v1;
 use muster_types::backup::VerificationPolicy;
 use tonic::Status;
 
-use super::{backup::check_command, check_exists, chosen_node, rejected, stores, volume_name};
-use crate::api::{common::request::RequestContext, control::Control};
+use super::{
+    VolumesApi, backup::check_command, check_exists, chosen_node, rejected, stores, volume_name,
+};
+use crate::api::common::request::RequestContext;
 
-impl Control {
+impl VolumesApi {
     pub(super) async fn begin_verification(
         &self,
         context: RequestContext,
