@@ -19,7 +19,7 @@ use muster_proto::v1::{
 };
 use muster_types::{id::TaskId, node::Node, task::Task, task_state::TaskState};
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     api::events::exec,
@@ -70,7 +70,7 @@ impl Containers for Relay {
                 "the first message must say which command to run",
             ));
         };
-        // An older node would run the command, and the records would name the built-in.
+        // The records would name only the built-in.
         if begin.builtin.is_some() && begin.command.len() + begin.entrypoint_args.len() > 0 {
             return Err(Status::invalid_argument(
                 "the call has both a command and a built-in; send one of them",
@@ -182,9 +182,6 @@ impl Relay {
         let response = timeout(STATS_MAX, client.stats(v1::StatsRequest { task_ids })).await;
         let text = match response {
             Ok(Ok(response)) => return response.into_inner(),
-            Ok(Err(error)) if error.code() == Code::Unimplemented => {
-                "its muster is too old for this; upgrade it".to_owned()
-            }
             Ok(Err(error)) => error.message().to_owned(),
             Err(_elapsed) => "it does not respond; check the host and its daemon".to_owned(),
         };
@@ -258,11 +255,6 @@ fn nodes(state: &State, wanted: &[TaskId]) -> Vec<(Peer, Vec<String>)> {
 
 /// Replaces errors of the connection to the node by a sentence that names the node.
 pub(super) fn explained(node: &str, error: &Status) -> Status {
-    if error.code() == Code::Unimplemented {
-        return Status::failed_precondition(format!(
-            "the muster on node {node} is too old for this; upgrade it, and try again"
-        ));
-    }
     // Only errors that did not come from the node have a source.
     match std::error::Error::source(error) {
         Some(_) => Status::unavailable(format!(

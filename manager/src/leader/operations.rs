@@ -332,7 +332,6 @@ impl OperationRunner {
                 .iter()
                 .filter(is_there)
                 .filter_map(|row| self.job(state, row, Some(node), round))
-                .map(jobs::for_any_agent)
                 .collect();
             let known = session.latest().settled;
             let news: Vec<_> = operations
@@ -349,7 +348,7 @@ impl OperationRunner {
             let abandoned = news
                 .into_iter()
                 .filter(|row| row.failure.is_some())
-                .map(|row| jobs::for_any_agent(jobs::bare(state, row)))
+                .map(|row| jobs::bare(state, row))
                 .collect();
             let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
             round.awaited.insert(node);

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{Stream, StreamExt, stream};
 use muster_proto::v1::{self, node_cleanup::Outcome, node_containers_client::NodeContainersClient};
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::Relay;
 use crate::{
@@ -59,7 +58,6 @@ async fn clean_up(
             report.removed = Some(removed.into_inner());
             Outcome::Done
         }
-        Ok(Err(error)) if error.code() == Code::Unimplemented => Outcome::TooOld,
         // Only errors that did not come from the node have a source.
         Ok(Err(error)) if std::error::Error::source(&error).is_some() => Outcome::Unreachable,
         Ok(Err(error)) => {

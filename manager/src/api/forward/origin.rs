@@ -18,9 +18,8 @@ use crate::{
 };
 
 const ORIGIN: &str = "muster-origin";
-/// A header of its own, which older leaders ignore.
 const CALLER_NAME: &str = "muster-caller-name";
-/// Likewise. The forwarding manager may not know yet that a rotation of keys has begun, so the leader checks the key.
+/// The forwarding manager may not know yet that a rotation of keys has begun, so the leader checks the key.
 const CALLER_KEY: &str = "muster-caller-key";
 const TOKEN: &str = "token";
 const HOST: &str = "host";
@@ -33,7 +32,6 @@ pub(super) enum Origin {
     /// A host without a certificate, and its address if that is known.
     Nobody(Option<IpAddr>),
     Node(PeerIdentity),
-    /// An older leader rejects it.
     Token(muster_types::id::TokenId),
 }
 

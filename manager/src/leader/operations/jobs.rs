@@ -70,18 +70,6 @@ pub(super) fn bare(state: &State, row: &VolumeOperation) -> v1::VolumeJob {
     job
 }
 
-/// Hides a job from earlier agents if they would misread it.
-pub(super) fn for_any_agent(job: v1::VolumeJob) -> v1::VolumeJob {
-    if job.storages.is_empty() && job.parts.is_empty() {
-        return job;
-    }
-    v1::VolumeJob {
-        id: job.id.clone(),
-        newer: Some(Box::new(job)),
-        ..v1::VolumeJob::default()
-    }
-}
-
 /// Returns `None` if the host has nothing to do yet.
 pub(super) fn of(
     state: &State,
