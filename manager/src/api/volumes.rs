@@ -1,4 +1,8 @@
-//! The service for volumes. Each request surveys the nodes first, and is decided by what their disks have now.
+//! The Volumes service: pinned volumes, their moves, backups and restores, and the backup stores.
+//!
+//! A survey makes each node report the volumes on its disk, and stores the result in the replicated state. A request
+//! that creates, replaces or removes a volume surveys the nodes first, so it is decided by what their disks have now.
+//! Moves, backups, restores and verifications only begin here. [`crate::leader::operations`] carries them out.
 
 mod admission;
 mod backup;
@@ -47,10 +51,10 @@ use crate::{
     platform, status,
 };
 
-/// Maximum wait for the nodes in a request that changes something. Their last reports count after it.
+/// Maximum wait for a survey in a request that names its volumes. After that, the last reports of the nodes count.
 const SURVEY_WAIT: Duration = Duration::from_secs(5);
 
-/// The same for a list.
+/// Maximum wait for a survey in a request that lists all volumes or problems.
 const LIST_WAIT: Duration = Duration::from_millis(600);
 
 /// Maximum number of volumes that a message names.
@@ -90,16 +94,12 @@ impl volumes_server::Volumes for VolumesApi {
                 .map(|name| volume_name(state, name))
                 .collect()
         });
-        self.survey(
-            &names,
-            with_sizes,
-            if names.is_empty() {
-                LIST_WAIT
-            } else {
-                SURVEY_WAIT
-            },
-        )
-        .await;
+        let wait = if names.is_empty() {
+            LIST_WAIT
+        } else {
+            SURVEY_WAIT
+        };
+        self.survey(&names, with_sizes, wait).await;
         let sessions = self.handle.sessions.volumes();
         let down = self.handle.leases.down_now();
         let mut volumes = self
@@ -298,15 +298,17 @@ impl volumes_server::Volumes for VolumesApi {
 }
 
 impl VolumesApi {
-    /// Brings this manager's knowledge of one name up to date.
+    /// Brings the state up to date for one volume: waits for a read index, and surveys the nodes.
     async fn refresh(&self, name: &str) -> Result<(), Status> {
         self.handle.up_to_date().await?;
         self.survey(&[name.to_owned()], false, SURVEY_WAIT).await;
         Ok(())
     }
 
-    /// A writer may have stopped since the last survey, as in a takeover from Compose. Missed writes may
-    /// have been exported. The announcement of default backups has the sizes.
+    /// Surveys the volumes that the list of problems is about to mention.
+    ///
+    /// A foreign writer may have stopped since the last survey, as in a takeover from Compose, and missed writes may
+    /// have been exported. The announcement of a default backup also needs the size of its volume.
     pub(super) async fn refresh_volume_problems(&self) {
         let by_node = self.handle.sessions.foreign_writers().into_values();
         let mut names: BTreeSet<_> = by_node.flat_map(BTreeMap::into_keys).collect();
@@ -331,7 +333,9 @@ impl VolumesApi {
         }
     }
 
-    /// Surveys that take longer than `wait` go on, and the next request gets their results.
+    /// Surveys these volumes on all nodes that are not down. An empty list stands for all volumes.
+    ///
+    /// A survey that takes longer than `wait` continues in the background, and the next request sees its result.
     async fn survey(&self, names: &[String], with_sizes: bool, wait: Duration) {
         let is_name = |name: &&String| validate::volume_or_path(name).is_ok();
         let valid: Vec<String> = names.iter().filter(is_name).cloned().collect();
@@ -345,23 +349,24 @@ impl VolumesApi {
             .sessions
             .volumes()
             .into_values()
-            .filter(|volumes| !down.contains(&volumes.node));
-        let surveys = reachable.map(|volumes| {
+            .filter(|session| !down.contains(&session.node));
+        let surveys = reachable.map(|session| {
             let replica = self.handle.replica.clone();
             let names = valid.clone();
             tokio::spawn(platform::inherit(async move {
-                volumes.survey(&replica, names, with_sizes).await
+                session.survey(&replica, names, with_sizes).await
             }))
         });
         let _ = timeout(wait, join_all(surveys)).await;
     }
 }
 
-/// An empty name chooses none.
-fn chosen_node(state: &State, wanted: &str) -> Result<Option<NodeId>, Status> {
-    (!wanted.is_empty())
-        .then(|| lookup::node_id(state, wanted))
-        .transpose()
+/// Finds the node that a request names. Returns `None` for an empty name, which leaves the choice to the cluster.
+fn chosen_node(state: &State, name: &str) -> Result<Option<NodeId>, Status> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    lookup::node_id(state, name).map(Some)
 }
 
 fn check_exists(state: &State, name: &str) -> Result<(), Status> {
@@ -375,12 +380,13 @@ fn check_exists(state: &State, name: &str) -> Result<(), Status> {
 
 /// Rejects a change of a volume that is being moved, backed up or restored.
 fn check_idle(state: &State, name: &str) -> Result<(), Status> {
-    state.operations().of_volume(name).map_or(Ok(()), |row| {
-        Err(rejected(OperationError::Busy {
+    match state.operations().of_volume(name) {
+        Some(operation) => Err(rejected(OperationError::Busy {
             name: name.to_owned(),
-            operation: row.spec.noun().to_owned(),
-        }))
-    })
+            operation: operation.spec.noun().to_owned(),
+        })),
+        None => Ok(()),
+    }
 }
 
 fn rejected(error: OperationError) -> Status {
@@ -390,9 +396,9 @@ fn rejected(error: OperationError) -> Status {
 /// Rejects a volume whose files the nodes cannot read and replace.
 fn check_local(state: &State, name: &str) -> Result<(), Status> {
     let has_storage = volumes::host_storage::of(state, name).is_some();
-    let why = listing::storage(state, name).map(|(node, storage)| {
+    if let Some((node, storage)) = listing::storage(state, name) {
         let node = volumes::node_name(state, node);
-        if storage == v1::volume::Storage::UnknownDevice {
+        let message = if storage == v1::volume::Storage::UnknownDevice {
             format!(
                 "volume {name} has options on node {node} that no service names; add them to its \
                  mount, or as driver_opts, and give it another name if it is pinned already"
@@ -402,32 +408,33 @@ fn check_local(state: &State, name: &str) -> Result<(), Status> {
                 "volume {name} has a driver or is on a shared file system on node {node}, and \
                  cannot be pinned; use the tools of its storage instead"
             )
-        }
-    });
+        };
+        return Err(Status::failed_precondition(message));
+    }
     // Only a mount, with its grant, gives access to a path of a host.
-    let unknown = (is_path(name) && !has_storage).then(|| {
-        format!(
+    if is_path(name) && !has_storage {
+        return Err(Status::failed_precondition(format!(
             "no service pins {name}; `muster volume ls` lists the volumes, and a service with no \
              replicas counts"
-        )
-    });
-    why.or(unknown)
-        .map_or(Ok(()), |why| Err(Status::failed_precondition(why)))
+        )));
+    }
+    Ok(())
 }
 
 /// Names the pinned volumes whose data is on the node, such as `volumes a, b`. `None` if it has none.
 #[must_use]
 pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
-    listed(&volumes::with_data_on(state, node))
+    describe_volumes(&volumes::with_data_on(state, node))
 }
 
-fn listed(names: &[impl std::borrow::Borrow<str>]) -> Option<String> {
-    let listed = names[..names.len().min(NAMED_MAX)].join(", ");
+/// Names volumes for a message, such as `volumes a, b`. Returns `None` for an empty list.
+fn describe_volumes(names: &[impl std::borrow::Borrow<str>]) -> Option<String> {
+    let shown = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len() {
         0 => None,
-        1 => Some(format!("volume {listed}")),
-        2..=NAMED_MAX => Some(format!("volumes {listed}")),
-        count => Some(format!("volumes {listed} and {} more", count - NAMED_MAX)),
+        1 => Some(format!("volume {shown}")),
+        2..=NAMED_MAX => Some(format!("volumes {shown}")),
+        count => Some(format!("volumes {shown} and {} more", count - NAMED_MAX)),
     }
 }
 
@@ -439,7 +446,7 @@ pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status>
         status
     };
     if state.volumes().unreported().contains(&node)
-        && let Some(volumes) = listed(
+        && let Some(volumes) = describe_volumes(
             &volumes::unreported::waiting(state)
                 .into_iter()
                 .collect::<Vec<_>>(),

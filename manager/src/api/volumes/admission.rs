@@ -1,4 +1,7 @@
-//! Checks the pinned volumes of a spec before it goes to the log.
+//! Checks the pinned volumes of a service's spec before the spec goes to the log.
+//!
+//! The admission of services calls this for each creation and update, also within a stack. A spec is rejected if its
+//! tasks could never reach their volumes. An update is not rejected for an obstacle that the service has already.
 
 use std::collections::BTreeSet;
 
@@ -45,19 +48,23 @@ impl VolumesApi {
                 .read(|state| super::labels::check(state, spec, current))?;
         }
         let mounts = &spec.task.container.mounts;
-        let mut warnings: Vec<_> = unused_scope(spec)
+        let mut warnings: Vec<_> = unused_scope_warning(spec)
             .into_iter()
-            .chain(unused_sharing(spec))
+            .chain(unused_sharing_warning(spec))
             .collect();
         if mounts.iter().all(|mount| spec.pinning(mount).is_none()) {
             return Ok(warnings);
         }
         check_scopes(spec)?;
-        // The reader of a stack's file warns of this itself.
-        warnings.extend(group::warning(spec).filter(|new| {
-            owner(&spec.labels).is_none()
-                && current.is_none_or(|current| group::warning(&current.spec).as_ref() != Some(new))
-        }));
+        // For a stack, the reader of its file gives this warning.
+        if let Some(warning) = group::warning(spec)
+            && owner(&spec.labels).is_none()
+        {
+            let previous_warning = current.and_then(|current| group::warning(&current.spec));
+            if previous_warning.as_ref() != Some(&warning) {
+                warnings.push(warning);
+            }
+        }
         let replica = &self.handle.replica;
         let service = replica.read(|state| volumes::drafted(state, spec));
         let service = Service { id, ..service };
@@ -65,34 +72,21 @@ impl VolumesApi {
             if volumes::pins_host_storage(&service.template, spec) {
                 self.admit_storage(&service);
             }
-            let unbound = replica.read(|state| unbound(state, &service));
+            let unbound = replica.read(|state| unbound_volumes(state, &service));
             if !unbound.is_empty() {
                 self.survey(&unbound, false, SURVEY_WAIT).await;
                 let down = self.handle.leases.down_now();
-                warnings.extend(replica.read(|state| unreported(state, &down, &service, &unbound)));
+                warnings.extend(
+                    replica.read(|state| unreported_node_warning(state, &down, &service, &unbound)),
+                );
             }
         }
-        replica.read(|state| {
-            // An update is not rejected for what is wrong already.
-            let is_known = |why: &String| {
-                current.is_some_and(|current| obstacle(state, current).as_ref() == Some(why))
-            };
-            let other_files = other_files::of(state, &service).filter(|new| {
-                current.is_none_or(|current| other_files::of(state, current).all(|old| old != *new))
-            });
-            match obstacle(state, &service).filter(|why| !is_known(why)) {
-                Some(why) => Err(Status::failed_precondition(why)),
-                None => Ok(warnings
-                    .into_iter()
-                    .chain(warning(state, &service, current))
-                    .chain(separate_data(state, &service))
-                    .chain(other_files.map(|one| one.to_string()))
-                    .collect()),
-            }
-        })
+        warnings.extend(replica.read(|state| check_placement(state, &service, current))?);
+        Ok(warnings)
     }
 
-    /// Gives a writer of shared storage its default. Returns a warning if that is new.
+    /// Makes a service that writes to shared storage stop when its node is isolated, unless its spec chooses
+    /// otherwise. Returns a warning if the service did not have that default before.
     pub(in crate::api) fn stop_in_isolation(
         &self,
         spec: &mut ServiceSpec,
@@ -111,7 +105,7 @@ impl VolumesApi {
         ))
     }
 
-    /// Has the next surveys look for the host storage that the service will pin.
+    /// Adds the host storage that the service will pin to the next surveys of all nodes.
     fn admit_storage(&self, service: &Service) {
         let replica = &self.handle.replica;
         let now = tokio::time::Instant::now();
@@ -127,6 +121,33 @@ impl VolumesApi {
     }
 }
 
+/// Rejects a service whose tasks cannot run where its volumes are, unless `current` has the same obstacle. Returns
+/// warnings about the data that the tasks will get.
+fn check_placement(
+    state: &State,
+    service: &Service,
+    current: Option<&Service>,
+) -> Result<Vec<String>, Status> {
+    if let Some(reason) = obstacle(state, service) {
+        let current_reason = current.and_then(|current| obstacle(state, current));
+        if current_reason.as_ref() != Some(&reason) {
+            return Err(Status::failed_precondition(reason));
+        }
+    }
+    let mut warnings = Vec::new();
+    warnings.extend(shared_volume_warning(state, service, current));
+    warnings.extend(separate_data_warning(state, service));
+    for finding in other_files::of(state, service) {
+        let is_new =
+            current.is_none_or(|current| other_files::of(state, current).all(|old| old != finding));
+        if is_new {
+            warnings.push(finding.to_string());
+        }
+    }
+    Ok(warnings)
+}
+
+/// Rejects the scope `cluster` on a volume that cannot be pinned.
 fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
     for mount in &spec.task.container.mounts {
         if let MountSource::Volume { name, options } = &mount.source
@@ -146,7 +167,7 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
 }
 
 /// Warns of a label that sets the scope of a path which the service does not mount.
-fn unused_scope(spec: &ServiceSpec) -> Option<String> {
+fn unused_scope_warning(spec: &ServiceSpec) -> Option<String> {
     let is_used = |key: &str| {
         spec.task.container.mounts.iter().any(|mount| {
             matches!(
@@ -155,11 +176,11 @@ fn unused_scope(spec: &ServiceSpec) -> Option<String> {
             )
         })
     };
-    let start = format!("{SCOPE_LABEL}.");
+    let prefix = format!("{SCOPE_LABEL}.");
     let key = spec
         .labels
         .keys()
-        .find(|key| key.starts_with(&start) && !is_used(key))?;
+        .find(|key| key.starts_with(&prefix) && !is_used(key))?;
     Some(format!(
         "the label {} has no effect, because it names the source of no bind mount; correct or \
          remove it",
@@ -167,7 +188,7 @@ fn unused_scope(spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-fn unused_sharing(spec: &ServiceSpec) -> Option<String> {
+fn unused_sharing_warning(spec: &ServiceSpec) -> Option<String> {
     let value = spec.labels.get(SHARES_DATA_LABEL)?;
     (!spec.shares_data() && value != "false").then(|| {
         format!(
@@ -178,9 +199,10 @@ fn unused_sharing(spec: &ServiceSpec) -> Option<String> {
     })
 }
 
-/// Warns of a node that may have data of a new volume. A node that is down has reported its named
-/// volumes, but no new path.
-fn unreported(
+/// Warns of a node that may have data of a volume that is not bound to a node yet. A node that has never reported may
+/// have any volume. A node that is down has reported its named volumes, but not the host paths that are new in this
+/// spec.
+fn unreported_node_warning(
     state: &State,
     down: &BTreeSet<NodeId>,
     service: &Service,
@@ -192,7 +214,7 @@ fn unreported(
             *down.iter().find(|node| state.node(**node).is_some())?,
             unbound.iter().find(|name| {
                 volumes::of_service(state, service)
-                    .any(|one| one.name == **name && one.storage.is_some())
+                    .any(|mounted| mounted.name == **name && mounted.storage.is_some())
             })?,
         ),
     };
@@ -203,7 +225,9 @@ fn unreported(
     ))
 }
 
-fn unbound(state: &State, service: &Service) -> Vec<String> {
+/// Returns the names of the volumes that the service pins, and for which the nodes must still be searched: those
+/// without a node, and host storage without data.
+fn unbound_volumes(state: &State, service: &Service) -> Vec<String> {
     let unbound = volumes::of_service(state, service).filter(|mounted| {
         mounted.pinning == Pinning::Always
             && state.volumes().get(&mounted.name).is_none_or(|volume| {
@@ -218,13 +242,14 @@ fn unbound(state: &State, service: &Service) -> Vec<String> {
         .collect()
 }
 
-/// Returns a reason that only another spec or a move of the data can remove.
+/// Returns why the service's tasks cannot reach their volumes, if only another spec or a move of the data can change
+/// that.
 fn obstacle(state: &State, service: &Service) -> Option<String> {
     let pins = Pins::new(state);
     volumes::distinct_slots(service).find_map(|slot| {
         match pins.locate(service, &service.template, slot) {
-            Ok(found) => {
-                let (name, node) = found?;
+            Ok(location) => {
+                let (name, node) = location?;
                 let rejection = constraints::check(&service.template, state.node(node)?).err()?;
                 Some(
                     VolumeObstacle::Node {
@@ -245,9 +270,9 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
 }
 
 /// Warns if the service gets other data at a path than a service that has it already.
-fn separate_data(state: &State, service: &Service) -> Option<String> {
+fn separate_data_warning(state: &State, service: &Service) -> Option<String> {
     host_storage::to_pin(state, service).find_map(|(name, storage)| {
-        let other = state
+        let existing = state
             .volumes()
             .at_path(storage.path())
             .next()
@@ -256,14 +281,18 @@ fn separate_data(state: &State, service: &Service) -> Option<String> {
             "it does not share {} with service {} on node {}, because it runs elsewhere; its own \
              data there is volume {name}",
             storage.path(),
-            other.services.first()?,
-            volumes::node_name(state, other.node?)
+            existing.services.first()?,
+            volumes::node_name(state, existing.node?)
         ))
     })
 }
 
 /// Warns if more replicas than before share one pinned volume.
-fn warning(state: &State, service: &Service, current: Option<&Service>) -> Option<String> {
+fn shared_volume_warning(
+    state: &State,
+    service: &Service,
+    current: Option<&Service>,
+) -> Option<String> {
     let replicas = |service: &Service| match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
         Mode::ReplicatedJob { .. } | Mode::Global | Mode::GlobalJob => 1,

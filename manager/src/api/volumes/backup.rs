@@ -1,6 +1,10 @@
-//! Backups on demand. A request takes from the volume's settings what it leaves out.
+//! Begins a backup that a user requests, of a volume or of the cluster's state.
+//!
+//! Whatever the request leaves out comes from the backup settings of the volume. Unless the request asks for one
+//! volume alone, a method that captures a single moment also backs up the other volumes of its group.
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     state::{BackupDemand, BackupReason, BackupSubject, OperationSpec, State},
     volumes,
     volumes::operations::{backups, default_backups, groups},
@@ -9,7 +13,7 @@ use muster_proto::v1;
 use muster_types::backup::{BackupMethod, BackupPolicy, Retention};
 use tonic::Status;
 
-use super::{VolumesApi, operations::readable, stores};
+use super::{VolumesApi, operations::readable_volume, stores};
 use crate::{api::common::request::RequestContext, status};
 
 /// Maximum length of a backup's command, which is stored with the operation.
@@ -22,112 +26,136 @@ impl VolumesApi {
         request: v1::BackUpVolumeRequest,
     ) -> Result<v1::VolumeOperation, Status> {
         check_command(request.command.as_deref())?;
-        self.begin_operation(context, |view| {
-            let subject = match request.name.as_str() {
-                "" => BackupSubject::State(request.store.clone()),
-                _ => BackupSubject::Volume(readable(view, request.name.clone())?),
-            };
-            if matches!(subject, BackupSubject::State(_))
-                && backups::in_progress(view.state, &subject).is_some()
-            {
-                return Err(Status::unavailable(
-                    "another backup of the cluster's state is in progress; try again in a moment",
-                ));
-            }
-            let store = stores::chosen(view.state, &subject, &request.store)?
-                .name
-                .clone();
-            let policies = backups::policies(view.state);
-            let own_of = |subject: &BackupSubject| {
-                policies
-                    .get(subject)
-                    .map(|(policy, _)| policy.clone())
-                    .unwrap_or_default()
-            };
-            let method = chosen_method(view.state, &subject, own_of(&subject), &request)?;
-            let named = request
-                .keep
-                .as_deref()
-                .map(Retention::parse)
-                .transpose()
-                .map_err(|error| status::malformed(&error))?;
-            if view.state.operations().is_inherited(&store)
-                && (request.checks || named.as_ref().is_some_and(|keep| !keep.0.is_empty()))
-            {
-                return Err(Status::failed_precondition(format!(
-                    "this cluster was restored, and removes nothing from store {store}; leave out \
-                     --keep and --check, or run \
-                     `muster backup-store update --replace-original {store}` if the original is \
-                     gone for good"
-                )));
-            }
-            let defaults = default_backups::all(view.state, view.now);
-            let part = |subject: &BackupSubject, named: Option<Retention>| {
-                let own = Some(own_of(subject))
-                    .filter(|own| own.store == store)
-                    .unwrap_or_default();
-                // It would take the place of the scheduled backup of its day, which may be the good one.
-                let applies =
-                    own.schedule.is_none() || own.keep.0.keys().all(|period| period == "last");
-                let keep = named.or(applies.then_some(own.keep)).unwrap_or_default();
-                let default = match subject {
-                    BackupSubject::Volume(name) => defaults.get(name),
-                    BackupSubject::State(_) | BackupSubject::Verification(_) => None,
-                };
-                let policy = BackupPolicy {
-                    store: store.clone(),
-                    method: method.clone(),
-                    keep,
-                    is_default: default.is_some_and(|default| default.store() == Some(&store)),
-                    ..own
-                };
-                backups::part(view, subject, policy, None, request.checks)
-            };
-            let others = match &subject {
-                BackupSubject::Volume(name) if method.has_moment() && !request.is_alone => {
-                    groups::backed_up_with(view.state, &policies, name).split_off(1)
-                }
-                _ => Vec::new(),
-            };
-            let others = others.into_iter().map(|name| {
-                (
-                    name.clone(),
-                    part(&BackupSubject::Volume(name), named.clone()),
-                )
-            });
-            let reason = BackupReason::Demand(BackupDemand {
-                names_retention: named.is_some(),
-                accepts_size: request.accepts_size,
-                service: request.service,
-            });
-            let first = (&subject, part(&subject, named.clone()));
-            let spec = backups::spec(context.operation(), first, others.collect(), reason);
-            Ok(OperationSpec {
-                bytes_per_second: request.bytes_per_second,
-                ..spec
-            })
-        })
-        .await
+        self.begin_operation(context, |view| backup_spec(view, context, request))
+            .await
     }
 }
 
+/// Turns the request into the spec of an operation.
+fn backup_spec(
+    view: ClusterView<'_>,
+    context: RequestContext,
+    request: v1::BackUpVolumeRequest,
+) -> Result<OperationSpec, Status> {
+    let subject = match request.name.as_str() {
+        "" => BackupSubject::State(request.store.clone()),
+        _ => BackupSubject::Volume(readable_volume(view, request.name.clone())?),
+    };
+    if matches!(subject, BackupSubject::State(_))
+        && backups::in_progress(view.state, &subject).is_some()
+    {
+        return Err(Status::unavailable(
+            "another backup of the cluster's state is in progress; try again in a moment",
+        ));
+    }
+    let store = stores::chosen(view.state, &subject, &request.store)?
+        .name
+        .clone();
+    let policies = backups::policies(view.state);
+    let policy_of = |subject: &BackupSubject| {
+        policies
+            .get(subject)
+            .map(|(policy, _)| policy.clone())
+            .unwrap_or_default()
+    };
+    let method = chosen_method(view.state, &subject, policy_of(&subject), &request)?;
+    let requested_keep = request
+        .keep
+        .as_deref()
+        .map(Retention::parse)
+        .transpose()
+        .map_err(|error| status::malformed(&error))?;
+    if view.state.operations().is_inherited(&store)
+        && (request.checks
+            || requested_keep
+                .as_ref()
+                .is_some_and(|keep| !keep.0.is_empty()))
+    {
+        return Err(Status::failed_precondition(format!(
+            "this cluster was restored, and removes nothing from store {store}; leave out \
+                     --keep and --check, or run \
+                     `muster backup-store update --replace-original {store}` if the original is \
+                     gone for good"
+        )));
+    }
+    let defaults = default_backups::all(view.state, view.now);
+    let part = |subject: &BackupSubject, requested_keep: Option<Retention>| {
+        let mut configured = policy_of(subject);
+        if configured.store != store {
+            configured = BackupPolicy::default();
+        }
+        let keep = requested_keep.unwrap_or_else(|| retention_on_demand(&configured));
+        let default = match subject {
+            BackupSubject::Volume(name) => defaults.get(name),
+            BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+        };
+        let policy = BackupPolicy {
+            store: store.clone(),
+            method: method.clone(),
+            keep,
+            is_default: default.is_some_and(|default| default.store() == Some(&store)),
+            ..configured
+        };
+        backups::part(view, subject, policy, None, request.checks)
+    };
+    let companions = match &subject {
+        BackupSubject::Volume(name) if method.has_moment() && !request.is_alone => {
+            groups::backed_up_with(view.state, &policies, name).split_off(1)
+        }
+        _ => Vec::new(),
+    };
+    let companions = companions.into_iter().map(|name| {
+        (
+            name.clone(),
+            part(&BackupSubject::Volume(name), requested_keep.clone()),
+        )
+    });
+    let reason = BackupReason::Demand(BackupDemand {
+        names_retention: requested_keep.is_some(),
+        accepts_size: request.accepts_size,
+        service: request.service,
+    });
+    let first = (&subject, part(&subject, requested_keep.clone()));
+    let spec = backups::spec(context.operation(), first, companions.collect(), reason);
+    Ok(OperationSpec {
+        bytes_per_second: request.bytes_per_second,
+        ..spec
+    })
+}
+
+/// Returns the retention for a backup whose request names none.
+///
+/// A retention by periods does not apply if the volume has a schedule. The new backup would displace the scheduled
+/// backup of its day, which may be the good one.
+fn retention_on_demand(policy: &BackupPolicy) -> Retention {
+    let keeps_only_last = policy.keep.0.keys().all(|period| period == "last");
+    if policy.schedule.is_none() || keeps_only_last {
+        policy.keep.clone()
+    } else {
+        Retention::default()
+    }
+}
+
+/// Returns the method that the request names, or else the configured one. Checks that a service can run its command.
 fn chosen_method(
     state: &State,
     subject: &BackupSubject,
-    own: BackupPolicy,
+    configured: BackupPolicy,
     request: &v1::BackUpVolumeRequest,
 ) -> Result<BackupMethod, Status> {
-    let has_own_command = matches!(own.method, BackupMethod::Command(_));
+    let has_configured_command = matches!(configured.method, BackupMethod::Command(_));
     let method = match (request.method.as_deref(), request.command.as_deref()) {
-        (method, None) if method.is_none_or(|method| method == own.method.name()) => own.method,
+        (method, None) if method.is_none_or(|method| method == configured.method.name()) => {
+            configured.method
+        }
         (method, command) => {
             BackupMethod::parse(method, command).map_err(Status::invalid_argument)?
         }
     };
     match (subject, &method, request.service.as_deref()) {
-        (_, BackupMethod::Command(_), None) if has_own_command => {}
-        (BackupSubject::Volume(name), BackupMethod::Command(_), named) => {
-            command_service(state, name, named, "--service")?;
+        (_, BackupMethod::Command(_), None) if has_configured_command => {}
+        (BackupSubject::Volume(name), BackupMethod::Command(_), service) => {
+            command_service(state, name, service, "--service")?;
         }
         (_, _, Some(_)) => {
             return Err(Status::invalid_argument(
@@ -148,7 +176,8 @@ pub(super) fn check_command(command: Option<&str>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the service that runs a command: the named one, or else the only writer. `flag` names one.
+/// Returns the service that runs a command for the volume: the named one, or else the only writer. Returns `None` if
+/// no service writes to the volume. `flag` is the option with which the user can name a service.
 pub(super) fn command_service(
     state: &State,
     volume: &str,
@@ -163,15 +192,13 @@ pub(super) fn command_service(
     });
     let mut mounts = mounts.filter(|(_, mounted)| mounted.name == volume);
     if let Some(named) = named {
-        return mounts
-            .any(|(service, _)| service.spec.name == named)
-            .then(|| Some(named.to_owned()))
-            .ok_or_else(|| {
-                Status::failed_precondition(format!(
-                    "no service {named} mounts volume {volume}; `muster volume ls` shows its \
+        if mounts.any(|(service, _)| service.spec.name == named) {
+            return Ok(Some(named.to_owned()));
+        }
+        return Err(Status::failed_precondition(format!(
+            "no service {named} mounts volume {volume}; `muster volume ls` shows its \
                      services"
-                ))
-            });
+        )));
     }
     let writers = mounts
         .filter(|(service, mounted)| mounted.mount.is_exclusive() && !service.spec.mode.is_job());

@@ -15,6 +15,7 @@ use muster_types::{
     time::Timestamp,
 };
 
+/// The backup settings of all volumes and stores. They are computed once for a whole list.
 pub(super) struct BackupStatuses<'a> {
     state: &'a State,
     policies: Policies,
@@ -41,7 +42,7 @@ impl<'a> BackupStatuses<'a> {
         };
         let settings = volume.and_then(|name| self.settings.get(name));
         let record = operations.record(subject).cloned().unwrap_or_default();
-        let verified =
+        let verification_record =
             volume.and_then(|name| operations.record(&BackupSubject::Verification(name.clone())));
         let mut next_at = record.cursor.map(|cursor| cursor.next);
         let default = match volume.and_then(|name| self.defaults.get(name)) {
@@ -52,18 +53,18 @@ impl<'a> BackupStatuses<'a> {
             }
             Some(DefaultBackup::NoStore) | None => None,
         };
-        // A volume with settings shows those. The default backups only stand in for their schedule.
+        // A volume that has settings shows them, even if the default backups replace their missing schedule.
         let policy = settings
             .map(|settings| &settings.policy)
             .or(default)
             .or(self.policies.get(subject).map(|(policy, _)| policy));
-        let used = record
+        let last_use = record
             .attempt
             .or(record.success.clone())
-            .or(verified.and_then(|record| record.attempt.clone()));
+            .or(verification_record.and_then(|record| record.attempt.clone()));
         let store = policy
             .map(|policy| policy.store.clone())
-            .or(used.map(|(_, store)| store))?;
+            .or(last_use.map(|(_, store)| store))?;
         Some(v1::BackupStatus {
             is_paused: settings.is_some_and(|settings| settings.is_paused),
             labels_of: match settings.map(|settings| &settings.source) {
@@ -77,7 +78,7 @@ impl<'a> BackupStatuses<'a> {
                 .map(|policy| policy.store.clone())
                 .unwrap_or_default(),
             store,
-            verification: verified.map(super::verification::status),
+            verification: verification_record.map(super::verification::status),
             schedule: policy.map(schedule).unwrap_or_default(),
             keep: policy
                 .map(|policy| policy.keep.to_string())

@@ -1,4 +1,7 @@
-//! Lists the former data of all nodes, and prunes what exists elsewhere too.
+//! Lists and prunes former data: the files that a node keeps after a volume was moved, replaced or removed.
+//!
+//! Pruning deletes only copies that a move has left behind and that have not changed since. Before that, the volume's
+//! node must confirm that it has the current data.
 
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ use crate::dispatcher::volume_requests::{confirm_current, expiry};
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
 
 impl VolumesApi {
-    /// No names stand for all volumes.
+    /// Queries all nodes for the former data of these volumes. An empty list stands for all volumes.
     pub(super) async fn list_former(&self, names: &[String]) -> v1::FormerDataList {
         let nodes: Vec<_> = self.handle.replica.read(|state| {
             let requests = state.nodes().map(|node| {
@@ -67,16 +70,12 @@ impl VolumesApi {
                 list.items.push(item);
             }
         }
-        list.items.sort_by(|left, right| {
-            (&left.volume, &left.node_name, left.since).cmp(&(
-                &right.volume,
-                &right.node_name,
-                right.since,
-            ))
-        });
+        list.items
+            .sort_by_key(|item| (item.volume.clone(), item.node_name.clone(), item.since));
         list
     }
 
+    /// Returns the copies that moves have left behind, and whose data also exists elsewhere.
     fn prunable_copies(&self) -> Vec<LeftCopy> {
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
@@ -87,9 +86,9 @@ impl VolumesApi {
                 now,
             };
             // The files at a path of the host belong to its user.
-            let is_plain = |copy: &&LeftCopy| host_storage::of(state, &copy.name).is_none();
+            let is_named_volume = |copy: &&LeftCopy| host_storage::of(state, &copy.name).is_none();
             removal::redundant_copies(view)
-                .filter(is_plain)
+                .filter(is_named_volume)
                 .cloned()
                 .collect()
         })
@@ -106,14 +105,14 @@ impl VolumesApi {
             )));
         };
         let node_name = replica.read(|state| node_name(state, node));
-        let stays = |why: &str| {
+        let not_pruned = |why: &str| {
             Status::failed_precondition(format!(
                 "the former data of volume {name} stays on node {node_name}: {why}"
             ))
         };
         let confirmed = confirm_current(replica, &self.handle.sessions, name).await;
         confirmed.map_err(|why| {
-            stays(&format!(
+            not_pruned(&format!(
                 "it may be the last copy, because {why}; try again later"
             ))
         })?;
@@ -125,23 +124,23 @@ impl VolumesApi {
         };
         let requests: Vec<_> = copies.iter().map(expire).map(Request::Expire).collect();
         if requests.is_empty() {
-            return Err(stays(&format!(
+            return Err(not_pruned(&format!(
                 "it may have writes that exist nowhere else; if you do not need them, remove it with \
                  `muster volume rm --former {name}`"
             )));
         }
         let session = self.handle.sessions.volumes_of(node);
-        let session = session.ok_or_else(|| stays("that node is down; start the host"))?;
+        let session = session.ok_or_else(|| not_pruned("that node is down; start the host"))?;
         for request in requests {
             let pruned = session.call(request).await;
             let _ = session.survey(replica, vec![name.clone()], false).await;
-            pruned.map_err(|why| stays(&why))?;
+            pruned.map_err(|why| not_pruned(&why))?;
         }
         Ok(())
     }
 }
 
-/// Fails if the node would delete what it is asked to keep for seven days.
+/// Rejects a node of the previous release. It deletes removed data at once, instead of keeping it for seven days.
 pub(super) fn check_keeps_data(state: &State, node: NodeId) -> Result<(), Status> {
     let description = state.node(node).and_then(|node| node.description.as_ref());
     if description.is_some_and(muster_types::node::NodeDescription::is_previous_release) {

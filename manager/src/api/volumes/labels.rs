@@ -24,31 +24,33 @@ pub(super) fn check(
     spec: &ServiceSpec,
     current: Option<&Service>,
 ) -> Result<(), Status> {
-    let settings = |spec: &ServiceSpec| {
-        let labels = spec.labels.clone().into_iter();
-        labels
-            .filter(|(key, _)| key.starts_with(backup::LABEL_PREFIX))
-            .collect::<Vec<_>>()
+    let Some(error) = label_error(state, spec) else {
+        return Ok(());
     };
-    let is_known = |error: &String| {
-        current.is_some_and(|current| {
-            settings(&current.spec) == settings(spec)
-                && label_error(state, &current.spec).as_ref() == Some(error)
-        })
-    };
-    match label_error(state, spec).filter(|error| !is_known(error)) {
-        Some(error) => Err(Status::failed_precondition(error)),
-        None => Ok(()),
+    if let Some(current) = current
+        && backup_labels(&current.spec) == backup_labels(spec)
+        && label_error(state, &current.spec).as_ref() == Some(&error)
+    {
+        return Ok(());
     }
+    Err(Status::failed_precondition(error))
 }
 
+fn backup_labels(spec: &ServiceSpec) -> Vec<(&String, &String)> {
+    spec.labels
+        .iter()
+        .filter(|(key, _)| key.starts_with(backup::LABEL_PREFIX))
+        .collect()
+}
+
+/// Describes the first thing that is wrong with the backup labels of the spec.
 fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
-    let mut known = Vec::new();
+    let mut valid_keys = Vec::new();
     for mount in &spec.task.container.mounts {
         let Some(name) = mount.data_source() else {
             continue;
         };
-        known.extend(backup::LABEL_KEYS.map(|key| backup::label(name, key)));
+        valid_keys.extend(backup::LABEL_KEYS.map(|key| backup::label(name, key)));
         let is_pinned = match spec.pinning(mount) {
             Some(Pinning::Always) => true,
             Some(Pinning::IfPinned) => state.volumes().get(&plain_path(name)).is_some(),
@@ -73,13 +75,13 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
     if let Some(error) = settings.find_map(|setting| conflict(state, &setting)) {
         return Some(error);
     }
-    let unknown = spec
+    let unknown_key = spec
         .labels
         .keys()
-        .find(|key| key.starts_with(backup::LABEL_PREFIX) && !known.contains(key))?;
+        .find(|key| key.starts_with(backup::LABEL_PREFIX) && !valid_keys.contains(key))?;
     Some(format!(
         "the label {} names no volume of the service, or no setting; write muster.backup.VOLUME.KEY with one of {}",
-        QuotedInput(unknown),
+        QuotedInput(unknown_key),
         backup::LABEL_KEYS.join(", ")
     ))
 }
@@ -90,11 +92,11 @@ fn conflict(state: &State, setting: &LabelledPolicy<'_>) -> Option<String> {
     let name = &setting.volume;
     let spec = &setting.service.spec;
     let stack = owner(&spec.labels);
-    let of_volume = state
+    let volume_stack = state
         .volumes()
         .get(name)
         .and_then(|volume| owner(&volume.labels));
-    if let Some(other) = of_volume.filter(|other| Some(*other) != stack)
+    if let Some(other) = volume_stack.filter(|other| Some(*other) != stack)
         && state
             .services()
             .any(|service| owner(&service.spec.labels) == Some(other))
@@ -103,14 +105,14 @@ fn conflict(state: &State, setting: &LabelledPolicy<'_>) -> Option<String> {
             "volume {name} belongs to stack {other}, which alone sets its backups; remove the backup settings here"
         ));
     }
-    if stack.is_some() && stack == of_volume {
+    if stack.is_some() && stack == volume_stack {
         return None;
     }
-    let others = state.services().filter(|other| {
+    let other_services = state.services().filter(|other| {
         other.spec.name != spec.name && (stack.is_none() || owner(&other.spec.labels) != stack)
     });
     let has_command = matches!(setting.policy.method, BackupMethod::Command(_));
-    let other = others
+    let other = other_services
         .flat_map(|other| in_labels(state, other))
         .find(|other| other.volume == *name && (other.policy != setting.policy || has_command))?;
     Some(format!(

@@ -1,4 +1,5 @@
-//! Volumes as users see them: pinned ones, and every other name under which a node has a volume.
+//! Converts volumes to the form that users see. The list has the pinned volumes, and every other name under which a
+//! node has reported a volume. This module only reads the state and the results of earlier surveys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,24 +26,24 @@ use muster_types::{
 use super::backup_status::BackupStatuses;
 use crate::{dispatcher::volume_requests::NodeVolumes, names::NodeNames};
 
-/// Returns the volumes with these names in order of name, or all of them for no names.
+/// Returns the volumes with these names in order of name. An empty list stands for all volumes.
 pub(super) fn volumes(
     state: &State,
     down: &BTreeSet<NodeId>,
     names: &[String],
     now: Timestamp,
 ) -> Vec<v1::Volume> {
-    let known = state.volumes();
+    let volume_table = state.volumes();
     let users = volumes::users(state);
     let node_names = NodeNames::new(state);
     let waiting = volumes::unreported::waiting(state);
-    let mut listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+    let mut listed_names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
     if names.is_empty() {
-        listed.extend(
-            known
+        listed_names.extend(
+            volume_table
                 .pinned()
                 .map(|volume| volume.name.as_str())
-                .chain(known.reported_names())
+                .chain(volume_table.reported_names())
                 .chain(waiting.iter().map(String::as_str)),
         );
     }
@@ -55,33 +56,35 @@ pub(super) fn volumes(
             .map(|node| (node.id, node_names.of(node)))
             .collect(),
     };
-    let nobody = VolumeUsers::default();
-    listed
+    let no_users = VolumeUsers::default();
+    listed_names
         .into_iter()
-        .filter_map(|name| listing.volume(name, users.get(name).unwrap_or(&nobody)))
+        .filter_map(|name| listing.volume(name, users.get(name).unwrap_or(&no_users)))
         .collect()
 }
 
 /// Returns a node whose copy keeps the volume from being pinned, with the reason.
 pub(super) fn storage(state: &State, name: &str) -> Option<(NodeId, Storage)> {
-    let known = state.volumes();
+    let volume_table = state.volumes();
     let has_storage = || volumes::host_storage::of(state, name).is_some();
-    known.copies(name).find_map(|(node, copy)| match copy {
-        VolumeCopy::Remote if !has_storage() => Some((node, Storage::Shared)),
-        VolumeCopy::Shared if known.get(name).is_none() => Some((node, Storage::Shared)),
-        VolumeCopy::OnDevice if !has_storage() => Some((node, Storage::UnknownDevice)),
-        _ => None,
-    })
+    volume_table
+        .copies(name)
+        .find_map(|(node, copy)| match copy {
+            VolumeCopy::Remote if !has_storage() => Some((node, Storage::Shared)),
+            VolumeCopy::Shared if volume_table.get(name).is_none() => Some((node, Storage::Shared)),
+            VolumeCopy::OnDevice if !has_storage() => Some((node, Storage::UnknownDevice)),
+            _ => None,
+        })
 }
 
-/// Adds what the nodes have measured.
+/// Adds the sizes, times and paths from the latest survey to each copy.
 pub(super) fn add_details(
     volumes: &mut [v1::Volume],
     sessions: &BTreeMap<NodeId, Arc<NodeVolumes>>,
 ) {
     let sessions: BTreeMap<String, _> = sessions
         .values()
-        .map(|one| (one.node.to_string(), one))
+        .map(|session| (session.node.to_string(), session))
         .collect();
     for volume in volumes {
         for copy in &mut volume.copies {
@@ -125,7 +128,7 @@ impl Listing<'_> {
         if pinned.is_none() && copies.is_empty() && state != VolumeState::Unconfirmed {
             return None;
         }
-        copies.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+        copies.sort_by(|left, right| left.node_name.cmp(&right.node_name));
         let mut shown = v1::Volume {
             name: name.to_owned(),
             state: state.into(),
@@ -144,8 +147,8 @@ impl Listing<'_> {
                 .state
                 .operations()
                 .newest_first()
-                .find(|row| row.spec.has_volume(name))
-                .map(|row| super::operations::show(self.state, None, row)),
+                .find(|operation| operation.spec.has_volume(name))
+                .map(|operation| super::operations::show(self.state, None, operation)),
             ..v1::Volume::default()
         };
         if let Some(volume) = pinned {
@@ -165,14 +168,15 @@ impl Listing<'_> {
     }
 
     fn copy(&self, pinned: Option<&Volume>, node: NodeId, copy: VolumeCopy) -> v1::volume::Copy {
-        let known = self.state.volumes();
-        let is_own = pinned.is_some_and(|volume| volume.node == Some(node));
+        let volume_table = self.state.volumes();
+        let is_on_its_node = pinned.is_some_and(|volume| volume.node == Some(node));
         v1::volume::Copy {
             node_id: node.to_string(),
             node_name: self.nodes.get(&node).cloned().unwrap_or_default(),
-            is_current: is_own
-                && pinned
-                    .is_some_and(|volume| volume.content.has_data() && !known.is_missing(volume)),
+            is_current: is_on_its_node
+                && pinned.is_some_and(|volume| {
+                    volume.content.has_data() && !volume_table.is_missing(volume)
+                }),
             is_outdated: pinned
                 .is_some_and(|volume| removal::is_outdated(self.state, self.down, volume, node)),
             generation: pinned
@@ -182,6 +186,7 @@ impl Listing<'_> {
         }
     }
 
+    /// Returns the state of the volume, and the description of its problem. The description is empty if it has none.
     fn condition(
         &self,
         name: &str,

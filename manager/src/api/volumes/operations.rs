@@ -1,4 +1,7 @@
-//! Requests that begin a move, and that show or cancel any operation.
+//! Begins, shows and cancels operations on volumes. An operation is a move, a backup, a restore or a verification.
+//!
+//! The id of an operation derives from the id of its request, so a repeated request finds the operation that it
+//! began.
 
 use std::collections::BTreeSet;
 
@@ -36,9 +39,9 @@ impl VolumesApi {
         request: v1::MoveVolumeRequest,
     ) -> Result<v1::VolumeOperation, Status> {
         self.begin_operation(context, |view| {
-            let name = readable(view, request.name)?;
+            let name = readable_volume(view, request.name)?;
             let group = VolumeGroup::of(view.state, &name);
-            let to = target(view, &group, chosen_node(view.state, &request.node)?)?;
+            let to = target_node(view, &group, chosen_node(view.state, &request.node)?)?;
             let kind = OperationKind::Move {
                 to,
                 is_drain: false,
@@ -53,6 +56,8 @@ impl VolumesApi {
         .await
     }
 
+    /// Proposes the operation that `spec` builds, unless the request was carried out before. It first waits until the
+    /// state of every node is known.
     pub(super) async fn begin_operation(
         &self,
         context: RequestContext,
@@ -92,19 +97,19 @@ impl VolumesApi {
             .handle
             .replica
             .read(|state| volume_name(state, request.name));
-        let idle = || {
+        let no_operation = || {
             Status::failed_precondition(format!(
                 "volume {name} is not being moved, backed up or restored; `muster volume ls` shows its state"
             ))
         };
-        let active = |state: &State| {
+        let active_operation = |state: &State| {
             state
                 .operations()
                 .of_volume(&name)
-                .map(|row| row.spec.id)
-                .ok_or_else(idle)
+                .map(|operation| operation.spec.id)
+                .ok_or_else(no_operation)
         };
-        if let Repetition::New(id) = self.handle.inspect(context.first(), active)? {
+        if let Repetition::New(id) = self.handle.inspect(context.first(), active_operation)? {
             self.handle
                 .propose_operation(
                     context,
@@ -120,8 +125,10 @@ impl VolumesApi {
                 .operations()
                 .finished
                 .iter()
-                .rfind(|row| row.spec.has_volume(&name));
-            cancelled.map(|row| show(state, None, row)).ok_or_else(idle)
+                .rfind(|operation| operation.spec.has_volume(&name));
+            cancelled
+                .map(|operation| show(state, None, operation))
+                .ok_or_else(no_operation)
         })
     }
 
@@ -129,27 +136,24 @@ impl VolumesApi {
         &self,
         request: v1::GetVolumeOperationRequest,
     ) -> Result<v1::VolumeOperation, Status> {
-        self.show_operation(
-            request
-                .id
-                .parse()
-                .map_err(|error| status::malformed(&error))?,
-        )
+        let id = request
+            .id
+            .parse()
+            .map_err(|error| status::malformed(&error))?;
+        self.show_operation(id)
     }
 
     pub(super) fn show_operation(&self, id: OperationId) -> Result<v1::VolumeOperation, Status> {
         let liveness = &self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
         let shown = self.handle.replica.read(|state| {
-            Some(show(
+            let operation = state.operations().get(id)?;
+            let view = ClusterView {
                 state,
-                Some(ClusterView {
-                    state,
-                    liveness,
-                    now,
-                }),
-                state.operations().get(id)?,
-            ))
+                liveness,
+                now,
+            };
+            Some(show(state, Some(view), operation))
         });
         shown.ok_or_else(|| {
             Status::not_found(
@@ -159,8 +163,8 @@ impl VolumesApi {
     }
 }
 
-/// Returns the name of a pinned volume whose node is not down.
-pub(super) fn readable(view: ClusterView<'_>, wanted: String) -> Result<String, Status> {
+/// Resolves the name of a volume. Rejects a volume that is not pinned, or whose node is down.
+pub(super) fn readable_volume(view: ClusterView<'_>, wanted: String) -> Result<String, Status> {
     let state = view.state;
     let name = volume_name(view.state, wanted);
     check_exists(state, &name)?;
@@ -182,7 +186,8 @@ pub(super) fn readable(view: ClusterView<'_>, wanted: String) -> Result<String, 
     Ok(name)
 }
 
-pub(super) fn target(
+/// Checks the node that the user has named for a group of volumes, or else chooses the best one.
+pub(super) fn target_node(
     view: ClusterView<'_>,
     group: &VolumeGroup<'_>,
     named: Option<NodeId>,
@@ -199,48 +204,51 @@ pub(super) fn target(
 pub(super) fn show(
     state: &State,
     view: Option<ClusterView<'_>>,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
 ) -> v1::VolumeOperation {
-    let (kind, backup) = match &row.spec.kind {
+    let (kind, backup) = match &operation.spec.kind {
         OperationKind::Move { .. } => (Kind::Move, None),
-        OperationKind::Backup { .. } => (Kind::Backup, row.output.backup.as_ref()),
+        OperationKind::Backup { .. } => (Kind::Backup, operation.output.backup.as_ref()),
         OperationKind::Restore { backup, .. } => (Kind::Restore, Some(backup)),
-        OperationKind::Verification { .. } => (Kind::Verification, row.output.backup.as_ref()),
+        OperationKind::Verification { .. } => {
+            (Kind::Verification, operation.output.backup.as_ref())
+        }
     };
-    let starting: BTreeSet<_> = row
+    let starting_services: BTreeSet<_> = operation
         .starting_tasks(state)
         .map(|task| task.service_name.clone())
         .collect();
-    let error = row
+    let error = operation
         .failure
         .as_ref()
         .map(ToString::to_string)
-        .or_else(|| row.output.retention_error.clone());
+        .or_else(|| operation.output.retention_error.clone());
+    let shown_volumes = if operation.spec.is_verification() {
+        1
+    } else {
+        usize::MAX
+    };
     v1::VolumeOperation {
         warnings: Vec::new(),
-        id: row.spec.id.to_string(),
+        id: operation.spec.id.to_string(),
         kind: kind.into(),
-        step: jobs::wire_step(row.step).into(),
-        volumes: row
+        step: jobs::wire_step(operation.step).into(),
+        volumes: operation
             .spec
             .volumes
             .iter()
-            .take(if row.spec.is_verification() {
-                1
-            } else {
-                usize::MAX
-            })
+            .take(shown_volumes)
             .cloned()
             .collect(),
-        node_name: row
+        node_name: operation
             .spec
             .writer()
-            .or(row.source)
+            .or(operation.source)
             .map(|node| node_name(state, node))
             .unwrap_or_default(),
-        store: row.spec.store().unwrap_or_default().to_owned(),
-        done_bytes: row.done_bytes,
-        total_bytes: row.total_bytes,
+        store: operation.spec.store().unwrap_or_default().to_owned(),
+        done_bytes: operation.done_bytes,
+        total_bytes: operation.total_bytes,
         error: error.unwrap_or_default(),
         backup: backup.map(|backup| v1::StoredBackup {
             id: backup.id.clone(),
@@ -249,16 +257,16 @@ pub(super) fn show(
             added_bytes: backup.added_bytes,
             ..v1::StoredBackup::default()
         }),
-        is_store_local: row.output.is_store_local,
-        frozen_ms: row.output.frozen_ms,
-        starting_services: starting.into_iter().collect(),
-        awaited_tasks: row.jobs_to_finish(state).map(Task::name).collect(),
-        awaited_budget: members::check_next_step(state, view, row)
+        is_store_local: operation.output.is_store_local,
+        frozen_ms: operation.output.frozen_ms,
+        starting_services: starting_services.into_iter().collect(),
+        awaited_tasks: operation.jobs_to_finish(state).map(Task::name).collect(),
+        awaited_budget: members::check_next_step(state, view, operation)
             .err()
             .map(|why| why.to_string())
             .unwrap_or_default(),
-        killed_tasks: row.output.killed_tasks.clone(),
-        is_direct: row.output.is_direct,
-        verified_in_ms: super::verification::duration_ms(state, row),
+        killed_tasks: operation.output.killed_tasks.clone(),
+        is_direct: operation.output.is_direct,
+        verified_in_ms: super::verification::duration_ms(state, operation),
     }
 }

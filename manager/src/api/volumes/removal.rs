@@ -1,4 +1,7 @@
-//! Removal of a volume or of one of its copies. The data goes first, so a removal that fails can be repeated.
+//! Removes a volume, one of its copies, or its former data.
+//!
+//! The nodes remove the data before the volume leaves the state, so a removal that fails can be repeated. The node
+//! with the current data comes last.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +9,7 @@ use muster_core::{
     command::{Command, VolumeCommand},
     rejection::Rejection,
     state::State,
-    volumes::{self, removal},
+    volumes::{self, VolumeUsers, removal},
 };
 use muster_proto::{
     rejection::RejectionReason,
@@ -33,7 +36,8 @@ struct RemovalTarget {
 }
 
 impl VolumesApi {
-    /// Returns warnings.
+    /// Removes the data from the nodes. Unless the request names one node, it then removes the volume from the state.
+    /// Returns warnings about data that stays.
     pub(super) async fn remove_volume(
         &self,
         context: RequestContext,
@@ -71,13 +75,15 @@ impl VolumesApi {
         })?;
         let mut reachable = Vec::new();
         let mut warnings = Vec::new();
-        let (storage, own) = self.handle.replica.read(|state| {
-            let own = state.volumes().get(name).and_then(|volume| volume.node);
-            (volumes::host_storage::of(state, name), own)
+        let (storage, current_node) = self.handle.replica.read(|state| {
+            let current_node = state.volumes().get(name).and_then(|volume| volume.node);
+            (volumes::host_storage::of(state, name), current_node)
         });
         for target in targets {
             let node = &target.node_name;
-            if let Some(storage) = storage.as_ref().filter(|_| !request.only_former) {
+            if let Some(storage) = &storage
+                && !request.only_former
+            {
                 warnings.push(format!(
                     "the files in {} stay on node {node}; another volume or service may use them",
                     storage.path()
@@ -95,26 +101,26 @@ impl VolumesApi {
                 continue;
             }
             if !request.force || !request.node.is_empty() {
-                let or = if request.node.is_empty() {
+                let alternative = if request.node.is_empty() {
                     format!(", or leave that data there with `muster volume rm --force {name}`")
                 } else {
                     String::new()
                 };
                 return Err(Status::failed_precondition(format!(
-                    "volume {name} has data on node {node}, which is down; start that host{or}"
+                    "volume {name} has data on node {node}, which is down; start that host{alternative}"
                 )));
             }
             warnings.push(format!(
                 "the data of volume {name} stays on node {node}, which is down"
             ));
         }
-        let part = if request.only_former || !request.node.is_empty() {
+        let removed_part = if request.only_former || !request.node.is_empty() {
             "the former data of "
         } else {
             ""
         };
         // Any node may reject the removal, and the current data must not be gone by then.
-        reachable.sort_by_key(|(_, target)| Some(target.node) == own);
+        reachable.sort_by_key(|(_, target)| Some(target.node) == current_node);
         for (session, target) in reachable {
             let node_name = target.node_name;
             let removed = session.call(Request::Remove(target.request)).await;
@@ -123,7 +129,7 @@ impl VolumesApi {
                 .await;
             removed.map_err(|why| {
                 Status::failed_precondition(format!(
-                    "{part}volume {name} was not removed from node {node_name}: {why}"
+                    "{removed_part}volume {name} was not removed from node {node_name}: {why}"
                 ))
             })?;
         }
@@ -133,6 +139,7 @@ impl VolumesApi {
         Ok(warnings)
     }
 
+    /// Removes the volume from the state. `is_on_host` says whether it is host storage, such as a path.
     async fn unpin(
         &self,
         context: RequestContext,
@@ -149,7 +156,7 @@ impl VolumesApi {
         self.handle
             .propose(context.first(), Command::Volumes(command))
             .await?;
-        // The nodes report the markers that they keep only while somebody looks for the path.
+        // A node reports the marker that it keeps at a path only if a survey names that path.
         if is_on_host {
             self.refresh(name).await?;
         }
@@ -157,19 +164,21 @@ impl VolumesApi {
     }
 }
 
-/// A move leaves older files at its source. A deployment after the removal must not take those.
+/// Returns whether a move has left older files of the volume on a node. A deployment after the removal must not use
+/// them.
 fn has_superseded_copy(state: &State, name: &str) -> bool {
     let mut copies = state.volumes().copies(name);
     copies.any(|(_, copy)| matches!(copy, VolumeCopy::Superseded(_)))
 }
 
+/// Returns the nodes from which the request removes data, each with the request to send to it.
 fn targets(
     state: &State,
     down: &BTreeSet<NodeId>,
     request: &v1::DeleteVolumeRequest,
 ) -> Result<Vec<RemovalTarget>, Status> {
     let name = &request.name;
-    let known = state.volumes();
+    let volume_table = state.volumes();
     super::check_idle(state, name)?;
     // Former data outlives its volume.
     if request.former_id.is_empty() {
@@ -178,12 +187,12 @@ fn targets(
     let users = volumes::users(state)
         .remove(name.as_str())
         .unwrap_or_default();
-    let pinned = known.get(name);
+    let pinned = volume_table.get(name);
     let nodes: BTreeSet<NodeId> = match chosen_node(state, &request.node)? {
         Some(node) if request.only_former => [node].into(),
         Some(node) => {
             let node_name = volumes::node_name(state, node);
-            let copy = known.copy(name, node);
+            let copy = volume_table.copy(name, node);
             if copy.is_none() {
                 return Err(Status::not_found(format!(
                     "node {node_name} has no volume {name}; \
@@ -216,57 +225,69 @@ fn targets(
                     service: (*service).to_owned(),
                 }));
             }
-            let own = pinned
+            let current_node = pinned
                 .filter(|volume| volume.content.has_data())
                 .and_then(|volume| volume.node);
-            known
+            volume_table
                 .copies(name)
                 .filter(|(_, copy)| !is_path(name) || !copy.is_finding())
                 .map(|(node, _)| node)
-                .chain(own.filter(|node| state.node(*node).is_some()))
+                .chain(current_node.filter(|node| state.node(*node).is_some()))
                 .collect()
         }
     };
-    let target = |node: NodeId| {
-        let node_name = volumes::node_name(state, node);
-        let tasks = || {
-            users
-                .tasks
-                .iter()
-                .filter(move |task| task.node_id == Some(node) && !request.only_former)
-        };
-        if let Some(task) = tasks()
-            .find(|task| task.holds_resources())
-            .filter(|_| !down.contains(&node))
-        {
-            let mut rejection = Status::failed_precondition(format!(
-                "task {} on node {node_name} still uses volume {name}; try again once it has \
+    nodes
+        .into_iter()
+        .map(|node| target_on(state, down, request, &users, node))
+        .collect()
+}
+
+/// Builds the request for one node. Rejects the removal while a task on that node still uses the volume.
+fn target_on(
+    state: &State,
+    down: &BTreeSet<NodeId>,
+    request: &v1::DeleteVolumeRequest,
+    users: &VolumeUsers<'_>,
+    node: NodeId,
+) -> Result<RemovalTarget, Status> {
+    let name = &request.name;
+    let pinned = state.volumes().get(name);
+    let node_name = volumes::node_name(state, node);
+    let tasks: Vec<_> = users
+        .tasks
+        .iter()
+        .filter(|task| task.node_id == Some(node) && !request.only_former)
+        .collect();
+    if let Some(task) = tasks.iter().find(|task| task.holds_resources())
+        && !down.contains(&node)
+    {
+        let mut rejection = Status::failed_precondition(format!(
+            "task {} on node {node_name} still uses volume {name}; try again once it has \
                  stopped",
-                task.name()
-            ));
-            if !task.is_active() {
-                RejectionReason::TasksStopping.mark(&mut rejection);
-            }
-            return Err(rejection);
+            task.name()
+        ));
+        if !task.is_active() {
+            RejectionReason::TasksStopping.mark(&mut rejection);
         }
-        let finished = tasks()
-            .filter(|task| !task.holds_resources())
-            .map(|task| task.id.to_string());
-        let request = Remove {
-            name: name.clone(),
-            only_former: request.only_former,
-            only_unchanged: false,
-            now: request.now,
-            former_id: request.former_id.clone(),
-            is_former_copy: pinned.is_some_and(|volume| volume.node != Some(node)),
-            task_ids: finished.collect(),
-            keeps_marker: request.node.is_empty() && has_superseded_copy(state, name),
-        };
-        Ok(RemovalTarget {
-            node,
-            node_name,
-            request,
-        })
+        return Err(rejection);
+    }
+    let finished = tasks
+        .iter()
+        .filter(|task| !task.holds_resources())
+        .map(|task| task.id.to_string());
+    let request = Remove {
+        name: name.clone(),
+        only_former: request.only_former,
+        only_unchanged: false,
+        now: request.now,
+        former_id: request.former_id.clone(),
+        is_former_copy: pinned.is_some_and(|volume| volume.node != Some(node)),
+        task_ids: finished.collect(),
+        keeps_marker: request.node.is_empty() && has_superseded_copy(state, name),
     };
-    nodes.into_iter().map(target).collect()
+    Ok(RemovalTarget {
+        node,
+        node_name,
+        request,
+    })
 }

@@ -1,4 +1,8 @@
-//! The next generation of a volume: an empty one, a copy that a node has, or an archive. No data is removed.
+//! Gives a volume its next generation, for `muster volume reset`, `adopt` and `import`. The new generation is empty,
+//! a copy that a node already has, or an uploaded archive.
+//!
+//! No data is removed: a node sets the previous data aside as former data. An upload without an id is only checked,
+//! and the response names the node to upload to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,9 +95,9 @@ impl VolumesApi {
             Ok((node, replacement.warnings(node)))
         };
         let mut response = v1::ReplaceVolumeResponse::default();
-        let mut chosen = None;
+        let mut chosen_node_id = None;
         if let Repetition::New((node, warnings)) = self.handle.inspect(context.first(), inspect)? {
-            chosen = node;
+            chosen_node_id = node;
             response.warnings = warnings;
             if let Some(content) = content {
                 let replace = VolumeCommand::Replace {
@@ -116,7 +120,7 @@ impl VolumesApi {
         self.handle.replica.read(|state| {
             let volume = state.volumes().get(name);
             response.generation = volume.map_or(0, |volume| volume.generation);
-            if let Some(node) = chosen.or(volume.and_then(|volume| volume.node)) {
+            if let Some(node) = chosen_node_id.or(volume.and_then(|volume| volume.node)) {
                 response.node_id = node.to_string();
                 response.node_name = node_name(state, node);
             }
@@ -145,8 +149,10 @@ impl Replacement<'_> {
                 let mut candidates = state.nodes().filter(|node| {
                     named.map_or(!self.down.contains(&node.id), |named| node.id == named)
                 });
-                if let Some(old) = candidates.find(|node| !state.volumes().is_surveyed(node.id)) {
-                    return Err(unsurveyed(state, old.id));
+                if let Some(silent_node) =
+                    candidates.find(|node| !state.volumes().is_surveyed(node.id))
+                {
+                    return Err(unsurveyed(state, silent_node.id));
                 }
                 self.node_for_reset(named)?
             }
@@ -156,20 +162,21 @@ impl Replacement<'_> {
         }
         if let Some(node) = node {
             moves::check_storage(state, name, node, false).map_err(super::rejected)?;
+            self.check_constraints(node)?;
         }
-        node.map_or(Ok(()), |node| self.check_constraints(node))?;
         Ok(node)
     }
 
-    /// No first task may choose the node of host storage, because any node may have other files there.
+    /// Returns the node on which the volume starts empty. For host storage the choice cannot be left to the first
+    /// task, because any node may have other files at that path.
     fn node_for_reset(&self, named: Option<NodeId>) -> Result<Option<NodeId>, Status> {
         let state = self.state;
         let name = self.name;
         let Some(storage) = volumes::host_storage::of(state, name) else {
             return Ok(named);
         };
-        let own = self.own_node().filter(|node| !self.down.contains(node));
-        let node = named.or(own).ok_or_else(|| {
+        let reachable_node = self.current_node().filter(|node| !self.down.contains(node));
+        let node = named.or(reachable_node).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "choose the node on which volume {name} starts empty with --node"
             ))
@@ -185,7 +192,8 @@ impl Replacement<'_> {
         Ok(Some(node))
     }
 
-    fn own_node(&self) -> Option<NodeId> {
+    /// Returns the node to which the volume is pinned, if that node is still a member.
+    fn current_node(&self) -> Option<NodeId> {
         self.state
             .volumes()
             .get(self.name)?
@@ -193,12 +201,13 @@ impl Replacement<'_> {
             .filter(|node| self.state.node(*node).is_some())
     }
 
+    /// Returns the nodes that have a copy which could become the next generation.
     fn holders(&self) -> Vec<NodeId> {
         self.state
             .volumes()
             .copies(self.name)
             .filter(|(_, copy)| match copy {
-                // The user may know that the data is rightly gone.
+                // A user who names the node may adopt an empty copy on purpose.
                 VolumeCopy::Empty => {
                     self.request.source() == Source::Copy && !self.request.node.is_empty()
                 }
@@ -208,6 +217,7 @@ impl Replacement<'_> {
             .collect()
     }
 
+    /// Returns the node whose copy becomes the next generation.
     fn copy_to_adopt(&self, named: Option<NodeId>) -> Result<NodeId, Status> {
         let state = self.state;
         let name = self.name;
@@ -219,30 +229,26 @@ impl Replacement<'_> {
             .iter()
             .filter(|task| task.is_active() && task.status.state == TaskState::Running);
         let running: BTreeSet<NodeId> = running.filter_map(|task| task.node_id).collect();
-        let only = |nodes: Vec<NodeId>| (nodes.len() == 1).then(|| nodes[0]);
-        // Without a choice, no task gets other data than it has.
+        let only_node = |nodes: Vec<NodeId>| (nodes.len() == 1).then(|| nodes[0]);
+        // Unless the user names a node, the tasks keep the data that they have now.
         let present = self
-            .own_node()
-            .or_else(|| only(running.into_iter().collect()))
+            .current_node()
+            .or_else(|| only_node(running.into_iter().collect()))
             .filter(|node| holders.contains(node));
         // The disks show that the present copy is not the latest.
-        let unknown = state
+        let newer_generation = state
             .volumes()
             .get(name)
             .and_then(|volume| volumes::unknown_generation(state, volume));
-        if let Some(obstacle) = unknown.filter(|_| named.is_none()) {
+        if let Some(obstacle) = newer_generation
+            && named.is_none()
+        {
             return Err(Status::failed_precondition(obstacle.describe(name)));
         }
-        let listed = || {
-            holders
-                .iter()
-                .map(|node| node_name(state, *node))
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        match named.or(present).or_else(|| only(holders.clone())) {
+        let holder_names: BTreeSet<_> =
+            holders.iter().map(|node| node_name(state, *node)).collect();
+        let holder_names = holder_names.into_iter().collect::<Vec<_>>().join(", ");
+        match named.or(present).or_else(|| only_node(holders.clone())) {
             Some(node) if holders.contains(&node) => Ok(node),
             Some(node) if !state.volumes().is_surveyed(node) => Err(unsurveyed(state, node)),
             _ if holders.is_empty() => Err(Status::failed_precondition(format!(
@@ -252,25 +258,28 @@ impl Replacement<'_> {
             Some(node) => Err(Status::failed_precondition(format!(
                 "node {} has no copy of volume {name}; choose one of {}",
                 node_name(state, node),
-                listed()
+                holder_names
             ))),
             None => Err(Status::failed_precondition(format!(
                 "several nodes have volume {name} ({}); compare them with \
                  `muster volume inspect --pretty {name}`, and choose one with --node",
-                listed()
+                holder_names
             ))),
         }
     }
 
+    /// Returns the node that receives the archive.
     fn node_for_upload(&self, named: Option<NodeId>) -> Result<NodeId, Status> {
         let state = self.state;
         let name = self.name;
-        let known = self.state.volumes();
+        let volume_table = self.state.volumes();
         let holders = self.holders();
         self.check_stopped()?;
-        let has_data = match known.get(name) {
+        let has_data = match volume_table.get(name) {
             Some(volume) => {
-                volume.content.has_data() && self.own_node().is_some() && !known.is_missing(volume)
+                volume.content.has_data()
+                    && self.current_node().is_some()
+                    && !volume_table.is_missing(volume)
             }
             // The upload itself has created a copy on its node.
             None => holders
@@ -285,13 +294,13 @@ impl Replacement<'_> {
         }
         let is_up = |node: &NodeId| !self.down.contains(node);
         let default = chosen_node(state, &self.request.default_node)?;
-        let others = default.into_iter().chain(state.nodes().map(|node| node.id));
+        let fallback_nodes = default.into_iter().chain(state.nodes().map(|node| node.id));
         let node = named
-            .or(self.own_node())
+            .or(self.current_node())
             .or_else(|| {
                 holders
                     .into_iter()
-                    .chain(others)
+                    .chain(fallback_nodes)
                     .filter(is_up)
                     .find(|node| self.check_constraints(*node).is_ok())
             })
@@ -307,25 +316,26 @@ impl Replacement<'_> {
                 node_name(state, node)
             )));
         }
-        if known.is_surveyed(node) {
+        if volume_table.is_surveyed(node) {
             Ok(node)
         } else {
             Err(unsurveyed(state, node))
         }
     }
 
-    /// Tasks on a node that is down do not count. They are stopped when it returns.
+    /// Rejects the request while a task uses the volume. Tasks on a node that is down do not count, because they are
+    /// stopped when it returns.
     fn check_stopped(&self) -> Result<(), Status> {
         let name = self.name;
-        let own = self.own_node();
+        let current_node = self.current_node();
         let mut running = self.users.tasks.iter().filter(|task| {
             let is_pinned = || {
                 volumes::of_task(self.state, task)
-                    .any(|one| one.name == name && one.pinning != Pinning::Never)
+                    .any(|mounted| mounted.name == name && mounted.pinning != Pinning::Never)
             };
             matches!(task.status.state, TaskState::Starting | TaskState::Running)
                 && task.node_id.is_some_and(|node| !self.down.contains(&node))
-                && (own.is_none() || task.node_id == own || is_pinned())
+                && (current_node.is_none() || task.node_id == current_node || is_pinned())
         });
         let Some(task) = running
             .clone()
@@ -340,12 +350,12 @@ impl Replacement<'_> {
                 Slot::Number(_) => format!("muster service scale {service}=0"),
                 Slot::Node(_) => format!("muster service rm {service}"),
             };
-            let has_members = self
+            let has_slot_volumes = self
                 .state
                 .service(task.service_id)
                 .filter(|service| service.spec.mode.replicas() > Some(1))
-                .is_some_and(|one| volumes::has_slot_volumes(self.state, one));
-            let step = if has_members {
+                .is_some_and(|service| volumes::has_slot_volumes(self.state, service));
+            let step = if has_slot_volumes {
                 "to replace a lost member, use the volume that `muster status` names; otherwise stop all members"
             } else {
                 "stop it"
@@ -363,23 +373,26 @@ impl Replacement<'_> {
         Err(rejection)
     }
 
-    /// `next` is the node of the next generation. It checks this again before it sets data aside.
+    /// Rejects the request while a process that the cluster does not manage writes to the volume. `next` is the node
+    /// of the next generation, which checks this again before it sets data aside.
     fn check_foreign_writers(&self, next: Option<NodeId>) -> Result<(), Status> {
         let name = self.name;
-        let nodes = next.into_iter().chain(self.own_node());
+        let nodes = next.into_iter().chain(self.current_node());
         let writer = nodes
             .filter(|node| !self.down.contains(node))
             .find_map(|node| Some((node, self.foreign_writers.get(&node)?)));
-        writer.map_or(Ok(()), |(node, writer)| {
-            Err(Status::failed_precondition(format!(
-                "{writer}, which node {} does not manage, writes to volume {name}; {}",
-                node_name(self.state, node),
-                writer.how_to_stop()
-            )))
-        })
+        let Some((node, writer)) = writer else {
+            return Ok(());
+        };
+        Err(Status::failed_precondition(format!(
+            "{writer}, which node {} does not manage, writes to volume {name}; {}",
+            node_name(self.state, node),
+            writer.how_to_stop()
+        )))
     }
 
-    /// The tasks of a service that was scaled to zero stay active until the next plan is applied.
+    /// Returns whether the task runs until the user acts. The tasks of a service that was scaled to zero are still
+    /// active until the next plan is applied, but they are about to stop.
     fn keeps_running(&self, task: &Task) -> bool {
         let service = self.state.service(task.service_id);
         let mode = service.map(|service| service.spec.mode);
@@ -403,13 +416,14 @@ impl Replacement<'_> {
         Ok(())
     }
 
+    /// Warns of each service whose running tasks are replaced because the next generation is on another node.
     fn warnings(&self, node: Option<NodeId>) -> Vec<String> {
         let is_replaced = |task: &&&Task| {
             task.is_active()
                 && task.status.state == TaskState::Running
                 && task.node_id != node
                 && volumes::of_task(self.state, task)
-                    .any(|one| one.name == self.name && one.pinning != Pinning::Never)
+                    .any(|mounted| mounted.name == self.name && mounted.pinning != Pinning::Never)
         };
         let services: BTreeSet<&str> = self
             .users
@@ -427,21 +441,20 @@ impl Replacement<'_> {
     }
 }
 
-/// Host storage is emptied at once, which its node may have refused.
+/// Fails if the reset of host storage is still pending. Its node empties it during the survey, but may have refused
+/// to.
 fn check_emptied(state: &State, name: &str) -> Result<(), Status> {
-    let pending = state
-        .volumes()
-        .get(name)
-        .filter(|volume| volume.content == ExpectedContent::Reset);
-    pending
-        .and_then(|volume| volume.storage.as_ref())
-        .map_or(Ok(()), |storage| {
-            Err(Status::failed_precondition(format!(
-                "the node has not emptied {}, and no task starts until it has; the next task's \
+    if let Some(volume) = state.volumes().get(name)
+        && volume.content == ExpectedContent::Reset
+        && let Some(storage) = &volume.storage
+    {
+        return Err(Status::failed_precondition(format!(
+            "the node has not emptied {}, and no task starts until it has; the next task's \
                  error says why, and `muster volume adopt {name}` keeps the files",
-                storage.path()
-            )))
-        })
+            storage.path()
+        )));
+    }
+    Ok(())
 }
 
 fn unsurveyed(state: &State, node: NodeId) -> Status {

@@ -1,4 +1,7 @@
-//! Requests that begin a restore.
+//! Begins a restore. The leader lists the store and chooses the backup here, so the operation names one exact backup.
+//!
+//! A volume that is restored under its own name brings along the volumes that were backed up at the same moment,
+//! unless the request asks for it alone.
 
 use muster_core::{
     cluster::liveness::ClusterView,
@@ -9,7 +12,7 @@ use muster_proto::v1::{self, stored_backup::Origin};
 use muster_types::{id::NodeId, mount::plain_path, node::NodeState, validate};
 use tonic::Status;
 
-use super::{VolumesApi, check_local, chosen_node, operations::target, volume_name};
+use super::{VolumesApi, check_local, chosen_node, operations::target_node, volume_name};
 use crate::{
     api::common::request::{Repetition, RequestContext},
     ca::backup_stores,
@@ -26,56 +29,64 @@ impl VolumesApi {
         if let Repetition::Done(_) = self.handle.inspect(context.first(), |_| Ok(()))? {
             return self.show_operation(context.operation());
         }
-        let of = self
+        let source_name = self
             .handle
             .replica
             .read(|state| volume_name(state, request.name));
         let is_in_place = request.new_name.is_empty();
         let name = if is_in_place {
-            of.clone()
+            source_name.clone()
         } else {
             plain_path(&request.new_name)
         };
         validate::volume_or_path(&name).map_err(|error| status::malformed(&error))?;
-        let is_grouped = name == of && !request.is_alone;
+        let is_grouped = name == source_name && !request.is_alone;
         let group = self.handle.replica.read(|state| {
             if is_grouped {
-                groups::written_with(state, &of)
+                groups::written_with(state, &source_name)
             } else {
-                vec![of.clone()]
+                vec![source_name.clone()]
             }
         });
-        let (store, found) = self
+        let (store, repository) = self
             .stores
             .read_repositories(&group, &request.store, &request.backup_id)
             .await?;
         let listing = Listing {
             store: &store.name,
             volumes: &group,
-            found: &found,
+            found: &repository,
         };
-        let chosen =
-            |state: &State| choose(state, &listing, &request.backup_id, name == of, is_grouped);
-        let (backup, mut warnings) = self.handle.replica.read(chosen)?;
-        let seal = |found: &v1::VolumeJobStatus| {
-            let key = found.secrets.clone().unwrap_or_default().key;
+        let choose_backup = |state: &State| {
+            choose(
+                state,
+                &listing,
+                &request.backup_id,
+                name == source_name,
+                is_grouped,
+            )
+        };
+        let (backup, mut warnings) = self.handle.replica.read(choose_backup)?;
+        let sealed_key = |repository: &v1::VolumeJobStatus| {
+            let key = repository.secrets.clone().unwrap_or_default().key;
             backup_stores::seal(&self.handle.config.cluster_key, &key).map_err(Status::internal)
         };
-        let key = seal(&found)?;
+        let key = sealed_key(&repository)?;
         let mut volumes = vec![name.clone()];
         let mut others = Vec::new();
-        for (other, found, own) in listing
+        for (companion, repository, companion_backup) in listing
             .companions(backup)
-            .filter(|(_, _, own)| own.is_some())
+            .filter(|(_, _, companion_backup)| companion_backup.is_some())
         {
-            volumes.push(other.clone());
+            volumes.push(companion.clone());
             others.push(RepositoryAccess {
-                key: Some(seal(found)?),
-                backup: own.map(|own| restored(&store, own)),
+                key: Some(sealed_key(repository)?),
+                backup: companion_backup
+                    .map(|companion_backup| backup_to_restore(&store, companion_backup)),
             });
         }
         if is_grouped {
-            warnings.extend(left_out(backup, &group, &volumes));
+            warnings.extend(left_out_warnings(backup, &group, &volumes));
         }
         for name in &volumes {
             self.refresh(name).await?;
@@ -85,16 +96,7 @@ impl VolumesApi {
             volumes
                 .iter()
                 .try_for_each(|name| check_local(state, name))?;
-            let has_data = state.volumes().get(&name).map_or_else(
-                || {
-                    state
-                        .volumes()
-                        .copies(&name)
-                        .any(|(_, copy)| copy.is_data())
-                },
-                |volume| volume.content.has_data(),
-            );
-            if !is_in_place && has_data {
+            if !is_in_place && has_data(state, &name) {
                 return Err(Status::already_exists(format!(
                     "a volume named {name} exists already; choose another name for --as"
                 )));
@@ -103,8 +105,8 @@ impl VolumesApi {
             let kind = OperationKind::Restore {
                 to,
                 store: store.name.clone(),
-                of,
-                backup: restored(&store, backup),
+                of: source_name,
+                backup: backup_to_restore(&store, backup),
                 key,
                 others,
             };
@@ -122,14 +124,23 @@ impl VolumesApi {
     }
 }
 
-fn restored(store: &BackupStore, backup: &v1::StoredBackup) -> StoredBackup {
+fn backup_to_restore(store: &BackupStore, backup: &v1::StoredBackup) -> StoredBackup {
     StoredBackup {
         is_foreign: store.is_inherited && backup.origin() != Origin::Own,
         ..jobs::stored(backup)
     }
 }
 
-/// Returns the backup and warnings. Rejects one whose restore would put files of different moments together.
+/// Returns whether the pinned volume has data or, if the name is not pinned, whether any node has data under it.
+fn has_data(state: &State, name: &str) -> bool {
+    match state.volumes().get(name) {
+        Some(volume) => volume.content.has_data(),
+        None => state.volumes().copies(name).any(|(_, copy)| copy.is_data()),
+    }
+}
+
+/// Returns the backup with this id, or the latest one for an empty id, with warnings. Rejects a backup whose restore
+/// would combine files of different moments.
 fn choose<'a>(
     state: &State,
     listing: &Listing<'a>,
@@ -142,12 +153,10 @@ fn choose<'a>(
     let (backup, warnings) = if id.is_empty() {
         listing.latest(state, is_in_place)?
     } else {
-        (
-            backups
-                .last()
-                .ok_or_else(|| Status::internal("the store has listed no backup"))?,
-            Vec::new(),
-        )
+        let backup = backups
+            .last()
+            .ok_or_else(|| Status::internal("the store has listed no backup"))?;
+        (backup, Vec::new())
     };
     if backup.is_dump && is_in_place {
         return Err(Status::failed_precondition(format!(
@@ -156,21 +165,21 @@ fn choose<'a>(
         )));
     }
     listing.check_complete(backup)?;
-    let is_of_group = |other: &String| listing.volumes.contains(other);
-    if let Some(whole) = listing.of_group_instead(backup) {
+    let is_of_group = |volume: &String| listing.volumes.contains(volume);
+    if let Some(group_backup) = listing.of_group_instead(backup) {
         return Err(Status::failed_precondition(format!(
             "the latest backup of volume {name} was made alone; restore it with --only, or \
              restore the last one of its group with `--from {}`",
-            whole.short_id()
+            group_backup.short_id()
         )));
     }
-    let mut apart = backup
+    let mut outside_group = backup
         .others
         .iter()
-        .filter(|other| is_grouped && !is_of_group(other));
-    if let Some(other) = apart.find(|other| state.volumes().get(other).is_some()) {
+        .filter(|volume| is_grouped && !is_of_group(volume));
+    if let Some(volume) = outside_group.find(|volume| state.volumes().get(volume).is_some()) {
         return Err(Status::failed_precondition(format!(
-            "volume {other} was backed up together with {name}, but no task writes to both now; \
+            "volume {volume} was backed up together with {name}, but no task writes to both now; \
              restore each with --only"
         )));
     }
@@ -178,13 +187,17 @@ fn choose<'a>(
 }
 
 /// Warns of volumes that belong to the backup or to the group, and are not among the restored ones.
-fn left_out(backup: &v1::StoredBackup, group: &[String], restored: &[String]) -> Vec<String> {
+fn left_out_warnings(
+    backup: &v1::StoredBackup,
+    group: &[String],
+    restored: &[String],
+) -> Vec<String> {
     let of_group = group
         .iter()
-        .filter(|other| !restored.contains(other))
-        .map(|other| {
+        .filter(|volume| !restored.contains(volume))
+        .map(|volume| {
             format!(
-                "volume {other}, which a task writes together with {}, is not part of this \
+                "volume {volume}, which a task writes together with {}, is not part of this \
                  backup, and is not restored",
                 group[0]
             )
@@ -192,38 +205,42 @@ fn left_out(backup: &v1::StoredBackup, group: &[String], restored: &[String]) ->
     let of_backup = backup
         .others
         .iter()
-        .filter(|other| !restored.contains(other))
-        .map(|other| {
+        .filter(|volume| !restored.contains(volume))
+        .map(|volume| {
             format!(
-                "volume {other} was backed up together with this one; restore its backup of the \
+                "volume {volume} was backed up together with this one; restore its backup of the \
                  same time, too"
             )
         });
     of_group.chain(of_backup).collect()
 }
 
-/// A volume stays on its node while that is up.
+/// Returns the node to restore to. A volume stays on its node while that node is up, unless the user names another
+/// one.
 fn restore_target(
     view: ClusterView<'_>,
     volumes: &[String],
     named: Option<NodeId>,
 ) -> Result<NodeId, Status> {
     let name = &volumes[0];
-    let own = view
+    let current_node = view
         .state
         .volumes()
         .get(name)
         .and_then(|volume| volume.node);
     let group = VolumeGroup::of(view.state, name);
-    match (
-        own.filter(|own| view.liveness.of(*own) == NodeState::Ready),
-        group.names.iter().find(|other| !volumes.contains(other)),
-    ) {
-        (Some(own), _) if named.is_none_or(|named| named == own) => Ok(own),
-        (Some(_), Some(other)) => Err(Status::failed_precondition(format!(
-            "a task needs volume {name} on one node with volume {other}; leave out --node, and \
+    if let Some(node) = current_node
+        && view.liveness.of(node) == NodeState::Ready
+    {
+        if named.is_none_or(|named| named == node) {
+            return Ok(node);
+        }
+        if let Some(other) = group.names.iter().find(|member| !volumes.contains(member)) {
+            return Err(Status::failed_precondition(format!(
+                "a task needs volume {name} on one node with volume {other}; leave out --node, and \
              use `muster volume move` afterwards"
-        ))),
-        (Some(_), None) | (None, _) => target(view, &group, named),
+            )));
+        }
     }
+    target_node(view, &group, named)
 }

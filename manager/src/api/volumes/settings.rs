@@ -1,4 +1,7 @@
-//! Backup settings that an admin writes to volumes directly.
+//! Sets or removes the backup settings of volumes on an admin's request, as opposed to the labels of a service. One
+//! command changes all named volumes, so either all of them change or none.
+
+use std::collections::BTreeMap;
 
 use muster_core::{
     command::OperationCommand,
@@ -23,7 +26,8 @@ use crate::api::common::request::RequestContext;
 const VOLUMES_MAX: usize = 16;
 
 impl VolumesApi {
-    /// Returns warnings.
+    /// Applies the change to each named volume, or removes its settings if the request has no change. Returns
+    /// warnings.
     pub(super) async fn set_backups(
         &self,
         context: RequestContext,
@@ -44,15 +48,8 @@ impl VolumesApi {
         let changes = replica.read(|state| {
             let present = backup_settings::all(state);
             let change = |name: &String| {
-                check_exists(state, name)?;
-                check_local(state, name)?;
-                if state.volumes().get(name).is_none() {
-                    return Err(rejected(OperationError::NotPinned(name.clone())));
-                }
-                let next = backup
-                    .as_ref()
-                    .map(|change| changed(state, name, present.get(name), change));
-                Ok((name.clone(), next.transpose()?))
+                let settings = next_settings(state, name, present.get(name), backup.as_ref())?;
+                Ok((name.clone(), settings))
             };
             names.iter().map(change).collect::<Result<_, Status>>()
         })?;
@@ -63,7 +60,25 @@ impl VolumesApi {
     }
 }
 
-fn changed(
+/// Checks that the volume can be backed up, and returns its settings after the change.
+fn next_settings(
+    state: &State,
+    name: &str,
+    present: Option<&BackupSettings>,
+    change: Option<&v1::BackupSettingsChange>,
+) -> Result<Option<BackupSettings>, Status> {
+    check_exists(state, name)?;
+    check_local(state, name)?;
+    if state.volumes().get(name).is_none() {
+        return Err(rejected(OperationError::NotPinned(name.to_owned())));
+    }
+    change
+        .map(|change| apply_change(state, name, present, change))
+        .transpose()
+}
+
+/// Returns the present settings with the fields that the change sets.
+fn apply_change(
     state: &State,
     name: &str,
     present: Option<&BackupSettings>,
@@ -92,7 +107,9 @@ fn changed(
     ]
     .map(Option::as_deref);
     values.into_iter().try_for_each(check_command)?;
-    let mut policy = present.map(|own| own.policy.clone()).unwrap_or_default();
+    let mut policy = present
+        .map(|settings| settings.policy.clone())
+        .unwrap_or_default();
     let declines_default = schedule
         .as_deref()
         .map_or(policy.declines_default, |cron| cron == NO_SCHEDULE);
@@ -109,12 +126,13 @@ fn changed(
     })?;
     let has_dumps = matches!(policy.method, BackupMethod::Command(_));
     let needs_service = has_dumps || policy.verification != VerificationPolicy::default();
-    let own = present
-        .filter(|_| needs_service)
-        .and_then(|own| own.source.service());
+    let present_service = match present {
+        Some(settings) if needs_service => settings.source.service(),
+        Some(_) | None => None,
+    };
     let named = service
         .as_deref()
-        .or(own)
+        .or(present_service)
         .filter(|service| !service.is_empty());
     let service = if needs_service || named.is_some() {
         command_service(state, name, named, "--backup-service")?
@@ -137,31 +155,41 @@ fn changed(
 }
 
 fn warnings(state: &State, names: &[String]) -> Vec<String> {
-    let all = backup_settings::all(state);
-    let warning = |name: &String| {
-        let own = &all.get(name)?.policy;
-        if own.store.is_empty() {
-            return None;
-        }
-        if state.operations().is_read_only(&own.store) {
-            return Some(format!(
-                "volume {name} is not backed up, because store {} is read-only",
-                own.store
-            ));
-        }
-        let is_apart = |other: &String| {
-            all.get(other)
-                .is_none_or(|other| !other.policy.is_in_step_with(own))
-        };
-        let other = groups::written_with(state, name)
-            .into_iter()
-            .find(is_apart)?;
-        own.method.has_moment().then(|| {
-            format!(
-                "volume {other}, which a task writes together with {name}, is not backed up at \
-                 the same moments; give it the same settings"
-            )
-        })
+    let settings = backup_settings::all(state);
+    names
+        .iter()
+        .filter_map(|name| volume_warning(state, &settings, name))
+        .collect()
+}
+
+/// Warns if the volume's store is read-only, or if a volume that is written together with it has other settings.
+fn volume_warning(
+    state: &State,
+    settings: &BTreeMap<String, BackupSettings>,
+    name: &str,
+) -> Option<String> {
+    let policy = &settings.get(name)?.policy;
+    if policy.store.is_empty() {
+        return None;
+    }
+    if state.operations().is_read_only(&policy.store) {
+        return Some(format!(
+            "volume {name} is not backed up, because store {} is read-only",
+            policy.store
+        ));
+    }
+    let is_out_of_step = |other: &String| {
+        settings
+            .get(other)
+            .is_none_or(|other| !other.policy.is_in_step_with(policy))
     };
-    names.iter().filter_map(warning).collect()
+    let other = groups::written_with(state, name)
+        .into_iter()
+        .find(is_out_of_step)?;
+    policy.method.has_moment().then(|| {
+        format!(
+            "volume {other}, which a task writes together with {name}, is not backed up at \
+                 the same moments; give it the same settings"
+        )
+    })
 }

@@ -1,5 +1,8 @@
-//! Stores whose keys are rotated. restic never changes the master key of a repository, so a store continues with new
-//! repositories in a directory of their own. The former ones become a read-only store, its predecessor.
+//! Rotates the keys of backup stores, and finds backups across rotations.
+//!
+//! restic never changes the master key of a repository. After a rotation, a store therefore continues with new
+//! repositories in a directory of their own. The former repositories become a read-only store, which is called its
+//! predecessor.
 
 use muster_core::{
     cluster::{keys, keys::PendingKey},
@@ -14,7 +17,8 @@ use super::stores::{BackupStores, PASSWORD_CHARS, for_restic};
 use crate::ca::backup_stores;
 
 impl BackupStores {
-    /// A store that cannot be reached must not delay the other keys.
+    /// Fails if a store has newer keys than this cluster knows. A store that cannot be reached passes, because it
+    /// must not delay the rotation of the other keys.
     pub(in crate::api) async fn check_stores_current(&self) -> Result<(), Status> {
         let stores = self
             .handle
@@ -38,12 +42,12 @@ impl BackupStores {
         password: &str,
     ) -> Result<Option<KeyCommand>, Status> {
         let key = &self.handle.config.cluster_key;
-        let Some(before) = self.handle.replica.read(|state| {
-            let store = state.operations().stores.get(name);
-            store
-                .filter(|_| keys::pending(state).contains(&PendingKey::Store(name)))
-                .cloned()
-        }) else {
+        let pending_store = self.handle.replica.read(|state| {
+            let store = state.operations().stores.get(name)?;
+            let is_pending = keys::pending(state).contains(&PendingKey::Store(name));
+            is_pending.then(|| store.clone())
+        });
+        let Some(before) = pending_store else {
             return Ok(None);
         };
         if !PASSWORD_CHARS.contains(&password.chars().count())
@@ -62,7 +66,7 @@ impl BackupStores {
             )));
         }
         check_current(&before, &present)?;
-        // A repetition finds its own directory, and an attempt with another password does not.
+        // The directory's name depends on the password, so only a repetition with the same password finds it again.
         let tag = u32::from_be_bytes(key.tag(b"muster key directory, 1", password.as_bytes()));
         let after = BackupStore {
             key_directory: key_directory(before.key_generation().saturating_add(1), tag),
@@ -78,8 +82,11 @@ impl BackupStores {
         }))
     }
 
-    /// Points a requested store at the repositories that its password opens, and returns the states in them.
-    /// Returns `None` if they have no backup. An incomplete copy may have only backups of volumes.
+    /// Points a requested store at the repositories that its password opens, and returns the backups of the cluster's
+    /// state in them.
+    ///
+    /// Returns `None` if the store has no backups at all. The list is empty for an incomplete copy of a store that
+    /// has only backups of volumes.
     pub(super) async fn find_keys(
         &self,
         store: &mut BackupStore,
@@ -91,13 +98,14 @@ impl BackupStores {
         let (was_written, is_exposed) = self.handle.replica.read(|state| {
             let before = state.operations().stores.get(&store.name);
             // The cluster knew this password under a former key, if it has written there.
-            let is_older = |one: &v1::StoredBackup| {
-                one.owner
+            let predates_rotation = |backup: &v1::StoredBackup| {
+                backup
+                    .owner
                     .starts_with(&self.handle.config.cluster_id.to_string())
                     && state
                         .keys()
                         .current_since
-                        .is_some_and(|since| one.created_at < since.millis())
+                        .is_some_and(|since| backup.created_at < since.millis())
             };
 
             (
@@ -105,7 +113,7 @@ impl BackupStores {
                     !before.is_read_only && before.password == store.password
                 }),
                 state.keys().is_exposed(store.password.bytes())
-                    || listed.backups.iter().any(is_older),
+                    || listed.backups.iter().any(predates_rotation),
             )
         });
         if !store.is_read_only
@@ -146,12 +154,12 @@ impl BackupStores {
                     let places = listed
                         .backups
                         .iter()
-                        .map(|one| (one.id.clone(), for_restic(former, volume)));
+                        .map(|backup| (backup.id.clone(), for_restic(former, volume)));
                     response.former_repositories.extend(places);
                     response.backups.extend(listed.backups);
-                    response
-                        .warnings
-                        .extend(Some(listed.error).filter(|error| !error.is_empty()));
+                    if !listed.error.is_empty() {
+                        response.warnings.push(listed.error);
+                    }
                 }
                 Err(why) => response
                     .warnings
@@ -161,7 +169,8 @@ impl BackupStores {
         response
     }
 
-    /// Lists what a restore chooses from: the latest of a store and its predecessors that has such a backup.
+    /// Lists the backups from which a restore chooses. It searches the store and then its predecessors, newest first,
+    /// and returns the first of them that has a matching backup.
     pub(super) async fn read_repositories(
         &self,
         volumes: &[String],
@@ -169,25 +178,23 @@ impl BackupStores {
         backup_id: &str,
     ) -> Result<(BackupStore, v1::VolumeJobStatus), Status> {
         let mut store = self.store_of(&volumes[0], store)?;
-        let check = |store: &BackupStore, listed: &v1::VolumeJobStatus| {
-            outdated(store, listed)
-                .filter(|_| backup_id.is_empty())
-                .map_or(Ok(()), |why| {
-                    Err(Status::failed_precondition(format!(
-                        "{why}, or choose an older backup with --from"
-                    )))
-                })
-        };
+        let check_not_outdated =
+            |store: &BackupStore, listed: &v1::VolumeJobStatus| match outdated(store, listed) {
+                Some(why) if backup_id.is_empty() => Err(Status::failed_precondition(format!(
+                    "{why}, or choose an older backup with --from"
+                ))),
+                Some(_) | None => Ok(()),
+            };
         for former in self.predecessors(&store) {
             let listed = self
                 .list_backups_in(&store, &volumes[..1], "")
                 .await
                 .map_err(|why| unreadable(&store, &why))?;
-            check(&store, &listed)?;
+            check_not_outdated(&store, &listed)?;
             if listed
                 .backups
                 .iter()
-                .any(|one| one.id.starts_with(backup_id))
+                .any(|backup| backup.id.starts_with(backup_id))
                 || backup_id.is_empty() && !listed.error.is_empty()
             {
                 break;
@@ -208,12 +215,13 @@ impl BackupStores {
             .list_backups_in(&store, volumes, backup_id)
             .await
             .map_err(|why| unreadable(&store, &why))?;
-        check(&store, &listed)?;
+        check_not_outdated(&store, &listed)?;
         Ok((store, listed))
     }
 }
 
-/// New repositories would hide later ones that this cluster does not know.
+/// Rejects a store that has newer keys than this cluster knows. New repositories would hide the backups under those
+/// keys.
 fn check_current(store: &BackupStore, listed: &v1::VolumeJobStatus) -> Result<(), Status> {
     outdated(store, listed).map_or(Ok(()), |why| {
         Err(Status::failed_precondition(format!(
@@ -222,6 +230,7 @@ fn check_current(store: &BackupStore, listed: &v1::VolumeJobStatus) -> Result<()
     })
 }
 
+/// Adds the store's name to the error if the store is a predecessor, which the user has not named.
 fn unreadable(store: &BackupStore, why: &Status) -> Status {
     match store.successor {
         Some(_) => Status::new(
@@ -236,23 +245,19 @@ fn unreadable(store: &BackupStore, why: &Status) -> Status {
     }
 }
 
-/// Warns of a store that has continued without this cluster's knowledge.
+/// Returns a warning if the store has continued with newer keys that this cluster does not know.
 pub(super) fn outdated(store: &BackupStore, listed: &v1::VolumeJobStatus) -> Option<String> {
-    (!listed.newer_keys.is_empty() && !listed.uses_newer_keys && store.successor.is_none()).then(
-        || {
-            if muster_types::backup::key_generation(&listed.newer_keys)
-                == Some(store.key_generation())
-            {
-                return format!(
-                    "another cluster has replaced the keys of store {}, too; use another store",
-                    store.name
-                );
-            }
-            format!(
-                "store {0} has later backups with another password; give that with \
-             `muster backup-store update --password-file FILE {0}`",
-                store.name
-            )
-        },
-    )
+    if listed.newer_keys.is_empty() || listed.uses_newer_keys || store.successor.is_some() {
+        return None;
+    }
+    let name = &store.name;
+    if muster_types::backup::key_generation(&listed.newer_keys) == Some(store.key_generation()) {
+        return Some(format!(
+            "another cluster has replaced the keys of store {name}, too; use another store"
+        ));
+    }
+    Some(format!(
+        "store {name} has later backups with another password; give that with \
+         `muster backup-store update --password-file FILE {name}`"
+    ))
 }

@@ -1,4 +1,8 @@
-//! Backup stores, and the backups in them. The leader's host reads a store itself.
+//! Adds, changes, removes and lists backup stores, and lists the backups in them.
+//!
+//! The leader's host accesses a store itself for these requests. A store is read before it enters the state, except
+//! for a change that only makes it read-only. Nothing is written here to a store that is read-only, or that a
+//! restored cluster has inherited from its original.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,26 +50,37 @@ const VOLUMES_SHOWN_MAX: usize = 4;
 /// Bounds of a password's length in characters.
 pub(super) const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
 
-/// The repositories from before a rotation of keys have the same URL as the later ones.
+/// Rejects the store if another one has the same URL and `conflicts` holds for it. The URL alone is no conflict,
+/// because the repositories from before a rotation of keys share it with the later ones.
 fn check_unique(
     state: &State,
     store: &BackupStore,
     conflicts: impl Fn(&BackupStore) -> bool,
 ) -> Result<(), Status> {
     let location = StoreLocation::parse(&store.url);
-    let mut others = state.operations().stores.values();
-    others
-        .find(|other| {
-            other.name != store.name
-                && conflicts(other)
-                && StoreLocation::parse(&other.url) == location
-        })
-        .map_or(Ok(()), |other| {
-            Err(Status::already_exists(format!(
-                "store {} has this URL already; use that store, or choose another directory",
-                other.name
-            )))
-        })
+    let mut stores = state.operations().stores.values();
+    let duplicate = stores.find(|other| {
+        other.name != store.name && conflicts(other) && StoreLocation::parse(&other.url) == location
+    });
+    let Some(other) = duplicate else {
+        return Ok(());
+    };
+    Err(Status::already_exists(format!(
+        "store {} has this URL already; use that store, or choose another directory",
+        other.name
+    )))
+}
+
+/// Returns whether the only difference to the stored version is that the store becomes read-only.
+fn only_becomes_read_only(state: &State, store: &BackupStore) -> bool {
+    let Some(before) = state.operations().stores.get(&store.name) else {
+        return false;
+    };
+    let read_only = BackupStore {
+        is_read_only: true,
+        ..before.clone()
+    };
+    !before.is_read_only && *store == read_only
 }
 
 /// Adds and removes backup stores, manages their keys, and reads the backups in them.
@@ -99,28 +114,18 @@ impl BackupStores {
                     })
                 })?;
             }
-            // This is the way past a store that cannot be reached.
-            let only_stops_writes = self.handle.replica.read(|state| {
-                state
-                    .operations()
-                    .stores
-                    .get(&store.name)
-                    .is_some_and(|before| {
-                        !before.is_read_only
-                            && store
-                                == BackupStore {
-                                    is_read_only: true,
-                                    ..before.clone()
-                                }
-                    })
-            });
-            let found = if only_stops_writes {
+            // This change does not access the store, so it also works for one that cannot be reached.
+            let only_stops_writes = self
+                .handle
+                .replica
+                .read(|state| only_becomes_read_only(state, &store));
+            let stored_states = if only_stops_writes {
                 None
             } else {
                 self.find_keys(&mut store).await?
             };
-            let is_empty = found.is_none();
-            let states = found.unwrap_or_default();
+            let is_empty = stored_states.is_none();
+            let states = stored_states.unwrap_or_default();
             self.handle.replica.read(|state| {
                 check_unique(state, &store, |other| {
                     other.key_directory == store.key_directory
@@ -138,13 +143,13 @@ impl BackupStores {
                 let is_new = before.is_none_or(|before| before.url != store.url);
                 store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
                 if let Some(before) = before.filter(|_| is_empty) {
-                    losses.extend(of_move_to_empty_place(before, &store));
-                    warnings.extend(of_unchecked_password(before, &store));
+                    losses.extend(loss_of_move_to_empty_place(before, &store));
+                    warnings.extend(unchecked_password_warning(before, &store));
                 }
                 if !store.is_read_only {
-                    warnings.extend(of_other_cluster(state, &store, &states));
+                    warnings.extend(other_cluster_warning(state, &store, &states));
                     if is_new {
-                        warnings.extend(of_inherited_store(&store));
+                        warnings.extend(inherited_store_warning(&store));
                     }
                 }
             });
@@ -170,6 +175,7 @@ impl BackupStores {
         Ok(v1::PutBackupStoreResponse { warnings })
     }
 
+    /// Builds the store that the request describes. An update keeps the values that the request leaves out.
     fn requested_store(
         &self,
         state: &State,
@@ -195,7 +201,7 @@ impl BackupStores {
         let credentials = credentials(&location, request.credentials, before)?;
         let password = match (request.secrets, before) {
             (None, Some(before)) => before.password.clone(),
-            // Its ciphertext records whether a former cluster key opens it.
+            // An unchanged password keeps its ciphertext, which shows whether a former cluster key could open it.
             (Some(secrets), Some(before))
                 if backup_stores::has_password(
                     &self.handle.config.cluster_key,
@@ -231,7 +237,7 @@ impl BackupStores {
                 .is_read_only
                 .unwrap_or(was_read_only && !(was_inherited && request.replaces_original)),
             is_inherited: was_inherited && !request.replaces_original,
-            // At another URL, the store itself names its directory.
+            // With a new URL, `find_keys` reads the directory from the store.
             key_directory: before
                 .filter(|store| store.url == url || store.successor.is_some())
                 .map(|store| store.key_directory.clone())
@@ -254,7 +260,7 @@ impl BackupStores {
     ) -> Result<v1::DeleteBackupStoreResponse, Status> {
         let now = self.handle.platform.clock.now();
         let replica = &self.handle.replica;
-        let loss = replica.read(|state| of_removal(state, &request.name, now));
+        let loss = replica.read(|state| loss_of_removal(state, &request.name, now));
         changes::require_consent(loss)?;
         self.handle
             .propose_operation(
@@ -319,14 +325,12 @@ impl BackupStores {
         response
             .warnings
             .extend(store_keys::outdated(&store, &listed));
-        response
-            .warnings
-            .extend((!listed.error.is_empty()).then(|| {
-                format!(
-                    "{}; put an intact copy in its place, or delete it",
-                    listed.error
-                )
-            }));
+        if !listed.error.is_empty() {
+            response.warnings.push(format!(
+                "{}; put an intact copy in its place, or delete it",
+                listed.error
+            ));
+        }
         response.backups.extend(listed.backups);
         Ok(response)
     }
@@ -339,7 +343,8 @@ impl BackupStores {
             .read(|state| chosen(state, &subject, named).cloned())
     }
 
-    /// Lists the backups of volumes, which need not exist. With an id, it lists only that one of the first.
+    /// Lists the backups of volumes, which need not exist in the cluster. If `backup_id` is not empty, only that
+    /// backup of the first volume is listed.
     pub(super) async fn list_backups_in(
         &self,
         store: &BackupStore,
@@ -355,6 +360,8 @@ impl BackupStores {
         Ok(listed)
     }
 
+    /// Runs a job against the store on this host. It concerns the repositories of `volumes`, or that of the cluster's
+    /// state if the list is empty.
     pub(super) async fn access_store(
         &self,
         store: &BackupStore,
@@ -364,35 +371,15 @@ impl BackupStores {
     ) -> Result<v1::VolumeJobStatus, Status> {
         let config = &self.handle.config;
         let volume = volumes.first();
-        let job_of = |volume: Option<&String>| {
-            let repository = self.handle.replica.read(|state| {
-                backup_stores::repository(
-                    state,
-                    &config.cluster_key,
-                    store,
-                    volume.map(String::as_str),
-                    None,
-                )
-            });
-            let repository = Some(v1::BackupRepository {
-                tries_newest_keys: volume.is_none() && store.successor.is_none(),
-                ..repository.map_err(Status::failed_precondition)?
-            });
-            Ok::<_, Status>(v1::VolumeJob {
-                repository,
-                ..v1::VolumeJob::default()
-            })
-        };
+        let mut parts = Vec::new();
+        for other_volume in volumes.iter().skip(1) {
+            parts.push(self.repository_job(store, Some(other_volume))?);
+        }
         let job = v1::VolumeJob {
             action: action.into(),
-            parts: volumes
-                .iter()
-                .skip(1)
-                .map(Some)
-                .map(job_of)
-                .collect::<Result<_, _>>()?,
+            parts,
             backup_id: backup_id.to_owned(),
-            ..job_of(volume)?
+            ..self.repository_job(store, volume)?
         };
         match timeout(ACCESS_MAX, config.preflight.access_store(job, Vec::new())).await {
             Ok(status) if status.state() == JobState::Done => Ok(status),
@@ -410,8 +397,31 @@ impl BackupStores {
             ))),
         }
     }
+
+    /// Returns a job that has only the repository of a volume, or that of the cluster's state for `None`.
+    fn repository_job(
+        &self,
+        store: &BackupStore,
+        volume: Option<&String>,
+    ) -> Result<v1::VolumeJob, Status> {
+        let cluster_key = &self.handle.config.cluster_key;
+        let volume = volume.map(String::as_str);
+        let repository = self
+            .handle
+            .replica
+            .read(|state| backup_stores::repository(state, cluster_key, store, volume, None));
+        let repository = v1::BackupRepository {
+            tries_newest_keys: volume.is_none() && store.successor.is_none(),
+            ..repository.map_err(Status::failed_precondition)?
+        };
+        Ok(v1::VolumeJob {
+            repository: Some(repository),
+            ..v1::VolumeJob::default()
+        })
+    }
 }
 
+/// Returns the location of a volume's repository in the form that the restic program takes.
 pub(super) fn for_restic(store: &BackupStore, volume: &str) -> String {
     let location = StoreLocation::parse(&store.place());
     location
@@ -444,11 +454,15 @@ fn credentials(
 /// Returns whether this cluster was restored or recovered, and its original may have written these states.
 fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
     let cluster = state.cluster().filter(|cluster| cluster.incarnation > 1);
-    cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
+    cluster.is_some_and(|cluster| {
+        states
+            .iter()
+            .any(|backup| backup.owner == cluster.id.to_string())
+    })
 }
 
-/// The cluster forgets its backups with the former URL.
-fn of_move_to_empty_place(before: &BackupStore, store: &BackupStore) -> Option<Loss> {
+/// Returns the loss if an empty store has a new URL. The cluster then forgets the backups at the former URL.
+fn loss_of_move_to_empty_place(before: &BackupStore, store: &BackupStore) -> Option<Loss> {
     (before.url != store.url).then(|| {
         let description = format!(
             "store {} starts empty, and leaves its backups behind at {}; copy them to the new place first, or \
@@ -460,7 +474,7 @@ fn of_move_to_empty_place(before: &BackupStore, store: &BackupStore) -> Option<L
 }
 
 /// Returns the loss if the store is the last one for the default backups.
-fn of_removal(state: &State, store: &str, now: Timestamp) -> Option<Loss> {
+fn loss_of_removal(state: &State, store: &str, now: Timestamp) -> Option<Loss> {
     let mut stores = state.operations().stores.values();
     if stores.any(|other| other.name != store && !other.is_read_only) {
         return None;
@@ -478,7 +492,7 @@ fn of_removal(state: &State, store: &str, now: Timestamp) -> Option<Loss> {
 }
 
 /// Warns of an update that has found no backup to try its password on.
-fn of_unchecked_password(before: &BackupStore, store: &BackupStore) -> Option<String> {
+fn unchecked_password_warning(before: &BackupStore, store: &BackupStore) -> Option<String> {
     (before.url == store.url && before.password != store.password).then(|| {
         format!(
             "{} has no backups, so the password may not be that of your earlier ones; if they \
@@ -489,7 +503,7 @@ fn of_unchecked_password(before: &BackupStore, store: &BackupStore) -> Option<St
 }
 
 /// Warns of a store that gets no scheduled backups yet.
-fn of_inherited_store(store: &BackupStore) -> Option<String> {
+fn inherited_store_warning(store: &BackupStore) -> Option<String> {
     let name = &store.name;
     store.is_inherited.then(|| {
         format!(
@@ -500,7 +514,7 @@ fn of_inherited_store(store: &BackupStore) -> Option<String> {
 }
 
 /// Warns if the latest state in the store is that of another cluster, which may still write there.
-fn of_other_cluster(
+fn other_cluster_warning(
     state: &State,
     store: &BackupStore,
     states: &[v1::StoredBackup],
@@ -515,7 +529,8 @@ fn of_other_cluster(
     })
 }
 
-/// Returns the named store, or else that of the policy, that of the last backup, or the only one.
+/// Returns the store for a subject's backups. In order of preference, that is the named store, the store of its
+/// policy, the store of its last backup, and the cluster's only store.
 pub(super) fn chosen<'a>(
     state: &'a State,
     subject: &BackupSubject,
@@ -523,17 +538,11 @@ pub(super) fn chosen<'a>(
 ) -> Result<&'a BackupStore, Status> {
     let operations = state.operations();
     let stores = &state.operations().stores;
-    let name = Some(named.to_owned())
-        .filter(|name| !name.is_empty())
-        .or_else(|| Some(backups::policies(state).remove(subject)?.0.store))
-        .filter(|name| !name.is_empty())
-        .or_else(|| {
-            let last = operations.record(subject)?.success.clone()?.1;
-            stores
-                .get(&last)
-                .and_then(|store| store.successor.clone())
-                .or(Some(last))
-        });
+    let name = if named.is_empty() {
+        usual_store(state, subject)
+    } else {
+        Some(named.to_owned())
+    };
     match (name, operations.only_store()) {
         (Some(name), _) => stores
             .get(&name)
@@ -546,4 +555,21 @@ pub(super) fn chosen<'a>(
             "the cluster has no backup store; add one with `muster backup-store add`",
         )),
     }
+}
+
+/// Returns the store of the subject's policy, or else the store of its last backup. If the keys of that store were
+/// rotated since, returns its successor.
+fn usual_store(state: &State, subject: &BackupSubject) -> Option<String> {
+    if let Some((policy, _)) = backups::policies(state).remove(subject)
+        && !policy.store.is_empty()
+    {
+        return Some(policy.store);
+    }
+    let operations = state.operations();
+    let (_, last_store) = operations.record(subject)?.success.clone()?;
+    let successor = operations
+        .stores
+        .get(&last_store)
+        .and_then(|store| store.successor.clone());
+    Some(successor.unwrap_or(last_store))
 }

@@ -1,4 +1,5 @@
-//! Verifications on demand, and their results.
+//! Begins a verification that a user requests, and converts the results of verifications for display. A verification
+//! restores the latest backup into a scratch volume and runs a task on it.
 
 use muster_core::{
     rejection::OperationError,
@@ -33,7 +34,7 @@ impl VolumesApi {
             if state.volumes().get(&name).is_none() {
                 return Err(rejected(OperationError::NotPinned(name)));
             }
-            let wanted = VerificationRequest {
+            let verification_request = VerificationRequest {
                 store: stores::chosen(state, &BackupSubject::Volume(name.clone()), &request.store)?
                     .name
                     .clone(),
@@ -47,7 +48,7 @@ impl VolumesApi {
                 &backups::policies(state),
                 context.operation(),
                 &name,
-                wanted,
+                verification_request,
             );
             Ok(OperationSpec {
                 bytes_per_second: request.bytes_per_second,
@@ -85,17 +86,17 @@ pub(super) fn status(record: &BackupRecord) -> v1::Verification {
     }
 }
 
-/// Returns zero unless the operation is the verification that the volume has recorded last.
-pub(super) fn duration_ms(state: &State, row: &VolumeOperation) -> u64 {
-    let subjects = backups::subjects(&row.spec);
+/// Returns how long the operation took if it is the volume's last successful verification, and zero otherwise.
+pub(super) fn duration_ms(state: &State, operation: &VolumeOperation) -> u64 {
+    let subjects = backups::subjects(&operation.spec);
     let record = subjects
         .first()
         .and_then(|subject| state.operations().record(subject));
-    let own = record.filter(|record| {
+    let matching_record = record.filter(|record| {
         record
             .success
             .as_ref()
-            .is_some_and(|(at, _)| *at == row.started_at)
+            .is_some_and(|(at, _)| *at == operation.started_at)
     });
-    own.map_or(0, |record| status(record).duration_ms)
+    matching_record.map_or(0, |record| status(record).duration_ms)
 }
