@@ -205,7 +205,7 @@ impl Auditor {
         } else if let Some(Caller::Manager(node)) = caller {
             call.by = self.handle.user_on(node, "");
         } else {
-            // An older manager does not name the user whose call it forwards.
+            // The name is empty if the caller's user could not be determined.
             call.by = if name.is_empty() {
                 super::audit::UNKNOWN_CALLER.to_owned()
             } else {

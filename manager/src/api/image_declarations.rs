@@ -29,7 +29,9 @@ impl ImageInspector {
         }
     }
 
-    /// Mounts a volume at each declared directory that has no mount. Returns a warning.
+    /// Completes the spec of a deployment's service from its image. A service of `muster up` gets a volume at each
+    /// declared directory that has no mount. A service that another one waits for must have a health check. Returns a
+    /// warning, if there is one.
     pub(super) async fn follow_image(
         &self,
         spec: &mut ServiceSpec,
@@ -67,7 +69,10 @@ impl ImageInspector {
                 (None, is_pinned.then_some(problem))
             }
         };
-        let lacks_check = needs_check && declared.as_ref().is_some_and(|one| !one.has_health_check);
+        let lacks_check = needs_check
+            && declared
+                .as_ref()
+                .is_some_and(|declared| !declared.has_health_check);
         let problem = lacks_check.then(|| {
             format!(
                 "another service depends on it with service_healthy, but neither the file nor image {image} has a \
@@ -87,22 +92,27 @@ impl ImageInspector {
         }
     }
 
-    /// Queries this host and the image's registry, and then all nodes.
+    /// Returns what the image declares. It queries this host and the image's registry with each of the credentials,
+    /// and then all nodes.
     pub(super) async fn declarations(
         &self,
         container: &ContainerSpec,
         credentials: &[RegistryCredentials],
     ) -> Result<Option<ImageDeclarations>, String> {
         let host = &self.handle.config.preflight;
-        let mut found = host
+        let mut declarations = host
             .image_declarations(container, credentials.first())
             .await;
-        for other in credentials.iter().skip(1) {
-            if found.is_err() {
-                found = host.image_declarations(container, Some(other)).await;
+        for next_credentials in credentials.iter().skip(1) {
+            if declarations.is_err() {
+                declarations = host
+                    .image_declarations(container, Some(next_credentials))
+                    .await;
             }
         }
-        let Err(why) = found else { return found };
+        let Err(why) = declarations else {
+            return declarations;
+        };
         self.declarations_on_nodes(container)
             .await
             .map(Some)
@@ -122,19 +132,20 @@ impl ImageInspector {
             .handle
             .query_nodes(&Request::InspectImage(Box::new((&only_image).into())))
             .await;
-        let held = responses
+        let reported = responses
             .into_iter()
             .filter_map(|(_, response)| response.ok()?.image);
         // Without a pin, the nodes may have different images.
-        held.reduce(|mut all, one| {
-            all.volumes.extend(one.volumes);
-            all.has_health_check &= one.has_health_check;
-            all
+        reported.reduce(|mut merged, next| {
+            merged.volumes.extend(next.volumes);
+            merged.has_health_check &= next.has_health_check;
+            merged
         })
     }
 }
 
-/// A volume of the earlier spec goes only if the pinned image is known to lack it.
+/// Mounts a volume at each directory that the image declares. A volume of the earlier spec is dropped only if the
+/// pinned image is known not to declare its directory.
 fn keep_volumes(
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -155,8 +166,9 @@ fn keep_volumes(
         .filter(|target| target.starts_with('/') && *target != "/")
     {
         if !spec.task.container.has_target(target) {
-            let known = kept.iter().find(|mount| mount.is_at(target));
-            let mount = known.map_or_else(|| spec.kept_volume(target), |mount| (*mount).clone());
+            let kept_mount = kept.iter().find(|mount| mount.is_at(target));
+            let mount =
+                kept_mount.map_or_else(|| spec.kept_volume(target), |mount| (*mount).clone());
             spec.task.container.mounts.push(mount);
         }
     }

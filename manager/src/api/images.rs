@@ -1,4 +1,8 @@
-//! The services for the cluster's images. Blobs pass through a manager to a node, and from there to the other holders.
+//! The services for the images that users push to the cluster.
+//!
+//! A push has three steps. `BeginPush` chooses the node that receives the blobs. `PutBlob` passes each missing blob
+//! through a manager to that node. `FinishPush` has the other holders copy the blobs, and only then adds the image to
+//! the state.
 
 mod holders;
 mod removal;
@@ -21,6 +25,7 @@ use muster_proto::v1::{
 };
 use muster_types::{
     cluster_image::{ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
+    id::NodeId,
     parse, pin,
 };
 use tokio::{sync::Mutex, time::timeout};
@@ -34,15 +39,16 @@ use crate::{
     status,
 };
 
-/// Limits of the search for an image, which precedes each deployment.
+/// Maximum wait for a node in the search for an image, which precedes each deployment.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of nodes that this search queries.
 const LOCATE_NODES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub struct ImageService {
     handle: Handle,
     connect: Arc<dyn Connect>,
-    /// Locked while blobs are removed at once.
+    /// The unfinished pushes. The lock is held while a removal deletes blobs, so no push begins meanwhile.
     pushes: Mutex<removal::OpenPushes>,
 }
 
@@ -71,12 +77,12 @@ impl ImageService {
         )
     }
 
-    /// Returns the image without holders.
+    /// Checks the image of a push. Returns the current state, and the image, which has no holders yet.
     async fn admit(&self, request: &v1::PushRequest) -> Result<(Arc<State>, ClusterImage), Status> {
         let handle = &self.handle;
         let variants = request.variants.iter().cloned().map(ImageVariant::from);
         let mut variants: Vec<_> = variants.collect();
-        variants.sort_by(|one, other| one.platform.cmp(&other.platform));
+        variants.sort_by(|left, right| left.platform.cmp(&right.platform));
         let image = ClusterImage {
             name: pin::full_tag(&request.name),
             digest: digest(&variants),
@@ -106,7 +112,7 @@ impl ImageService {
                 image
                     .variants
                     .iter()
-                    .any(|one| one.platform.runs_on(&node.os, &node.arch))
+                    .any(|variant| variant.platform.runs_on(&node.os, &node.arch))
             })
         {
             return Err(Status::failed_precondition(format!(
@@ -137,16 +143,15 @@ impl ClusterImages for ImageService {
     async fn finish_push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::ClusterImage> {
         let context = self.handle.context(&request)?;
         let (state, mut image) = self.admit(request.get_ref()).await?;
-        image.holders.insert(
-            request
-                .get_ref()
-                .node_id
-                .parse()
-                .map_err(|error| status::malformed(&error))?,
-        );
+        let receiver = request
+            .get_ref()
+            .node_id
+            .parse()
+            .map_err(|error| status::malformed(&error))?;
+        image.holders.insert(receiver);
         self.pushes.lock().await.begin(&image);
         let copies = self.replicate(&state, &image).await;
-        // A fix has to be shipped also while the other nodes are down. They get the image when they return.
+        // A push needs two copies, or one if only one node is up. The other nodes get the image when they return.
         let down = self.handle.leases.down_now();
         let up = state.nodes().filter(|node| !down.contains(&node.id));
         if copies.holders.len() < up.count().clamp(1, 2) {
@@ -211,35 +216,19 @@ impl ClusterImages for ImageService {
             .map(|mut client| {
                 let request = request.clone();
                 async move {
-                    Some(
-                        timeout(LOCATE_TIMEOUT, client.identify_images(request))
-                            .await
-                            .ok()?
-                            .ok()?
-                            .into_inner()
-                            .names,
-                    )
+                    let response = timeout(LOCATE_TIMEOUT, client.identify_images(request)).await;
+                    Some(response.ok()?.ok()?.into_inner().names)
                 }
             })
             .collect();
         let responses: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
-        let locations = request.names.iter().enumerate().map(|(at, name)| {
+        let locations = request.names.iter().enumerate().map(|(index, name)| {
             let ids: BTreeSet<_> = responses
                 .iter()
-                .filter_map(|ids| ids.get(at).cloned())
+                .filter_map(|ids| ids.get(index).cloned())
                 .collect();
             Location {
-                configs: images::named(&state, name)
-                    .filter(|image| {
-                        image
-                            .holders
-                            .iter()
-                            .any(|node| state.node(*node).is_some() && !down.contains(node))
-                    })
-                    .iter()
-                    .flat_map(|image| &image.variants)
-                    .map(|one| one.config.clone())
-                    .collect(),
+                configs: available_configs(&state, &down, name),
                 common_id: (ids.len() <= 1 && !ids.contains("")).then(|| ids.into_iter().collect()),
                 has_store: state.operations().has_writable_store(),
             }
@@ -248,6 +237,22 @@ impl ClusterImages for ImageService {
             locations: locations.collect(),
         }))
     }
+}
+
+/// Returns the config digest of each variant of a pushed image. The list is empty unless one of its holders is up.
+fn available_configs(state: &State, down: &BTreeSet<NodeId>, name: &str) -> Vec<String> {
+    let Some(image) = images::named(state, name) else {
+        return Vec::new();
+    };
+    let is_up = |node: &NodeId| state.node(*node).is_some() && !down.contains(node);
+    if !image.holders.iter().any(is_up) {
+        return Vec::new();
+    }
+    image
+        .variants
+        .iter()
+        .map(|variant| variant.config.clone())
+        .collect()
 }
 
 #[tonic::async_trait]
@@ -286,17 +291,15 @@ impl ImageData for ImageService {
 
     async fn find_image(&self, request: Request<v1::BlobRequest>) -> RpcResult<v1::ClusterImage> {
         let digest = request.into_inner().digest;
-        let found = self.handle.replica.read(|state| {
-            Some(show(
-                state,
-                state
-                    .images()
-                    .iter()
-                    .rfind(|image| image.stands_for(&digest))?,
-            ))
+        let shown = self.handle.replica.read(|state| {
+            let image = state
+                .images()
+                .iter()
+                .rfind(|image| image.stands_for(&digest))?;
+            Some(show(state, image))
         });
         // This manager may lag behind, so the node tries the next one.
-        found
+        shown
             .map(Response::new)
             .ok_or_else(|| Status::unavailable(ImageError::NoImage(digest).to_string()))
     }

@@ -1,9 +1,11 @@
-//! The service for stacks. A deployment is admitted, planned, and begun with one command. The leader's
-//! loop does the rest.
+//! The Stacks service, which plans, deploys, lists, watches and forgets stacks.
+//!
+//! A deployment is admitted and planned here, and then begun with one command. No service, network or file changes
+//! before that command is applied. [`crate::leader::stacks`] carries out the steps after it. A dry run takes the same
+//! path up to the plan.
 
 mod admission;
 mod contents;
-
 mod project;
 pub(super) mod show;
 
@@ -100,7 +102,7 @@ impl stacks_server::Stacks for StacksApi {
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::StackPlan> {
         self.handle.up_to_date().await?;
-        let (plan, warnings, _) = self.planned(request.into_inner(), true).await?;
+        let (plan, warnings, _) = self.admit_and_plan(request.into_inner(), true).await?;
         let show = |state: &State| show::plan(state, &plan, warnings);
         Ok(Response::new(self.handle.replica.read(show)))
     }
@@ -114,21 +116,25 @@ impl stacks_server::Stacks for StacksApi {
         let stack = request.stack.clone();
         let is_rollback = matches!(request.target, Some(Target::RollbackTo(_)));
         self.handle.up_to_date().await?;
-        let deployment = |state: &State| state.stack(&stack).map(|row| row.deployment.id);
-        let check = |state: &State| match state.stack(&stack) {
-            Some(row) if row.is_active() && !is_rollback => {
+        let deployment_id = |state: &State| {
+            state
+                .stack(&stack)
+                .map(|stored_stack| stored_stack.deployment.id)
+        };
+        let check_not_deploying = |state: &State| match state.stack(&stack) {
+            Some(stored_stack) if stored_stack.is_active() && !is_rollback => {
                 Err(status::rejected(&Rejection::StackDeploying(stack.clone())))
             }
-            Some(_) | None => Ok(deployment(state)),
+            Some(_) | None => Ok(deployment_id(state)),
         };
-        let (plan, version) = match self.handle.inspect(context.first(), check)? {
+        let (plan, version) = match self.handle.inspect(context.first(), check_not_deploying)? {
             Repetition::Done(version) => (None, Some(version)),
-            Repetition::New(before) => {
-                let planned = self.planned(request, false).await;
+            Repetition::New(deployment_before) => {
+                let planned = self.admit_and_plan(request, false).await;
                 // The error may be about objects that another deployment has changed only in part.
                 if planned.is_err()
                     && !is_rollback
-                    && self.handle.replica.read(deployment) != before
+                    && self.handle.replica.read(deployment_id) != deployment_before
                 {
                     return Err(status::rejected(&Rejection::StackChanged(stack)));
                 }
@@ -143,8 +149,8 @@ impl stacks_server::Stacks for StacksApi {
         };
         let revision = self.handle.replica.read(|state| {
             let mut newest_first = state.stack(&stack)?.revisions.iter().rev();
-            let revision =
-                newest_first.find(|one| version.is_none_or(|version| one.version == version));
+            let revision = newest_first
+                .find(|revision| version.is_none_or(|version| revision.version == version));
             revision.map(|revision| revision.number)
         });
         Ok(Response::new(v1::DeployStackResponse {
@@ -239,8 +245,9 @@ impl stacks_server::Stacks for StacksApi {
 }
 
 impl StacksApi {
-    /// Returns the plan with the warnings of the admission.
-    async fn planned(
+    /// Admits the request and plans it on a copy of the state. Returns the plan, the warnings, and the admission,
+    /// which the caller must hold until the command is applied.
+    async fn admit_and_plan(
         &self,
         request: v1::DeployStackRequest,
         is_dry_run: bool,
@@ -267,7 +274,7 @@ impl StacksApi {
             }
             Some(Target::RollbackTo(number)) => DeployTarget::Rollback(RollbackRequest {
                 stack: stack.clone(),
-                revision: Some(number).filter(|number| *number != 0),
+                revision: (number != 0).then_some(number),
                 restores_secrets: restore_secrets,
             }),
             Some(Target::Spec(spec)) => DeployTarget::Spec(Box::new(
@@ -308,15 +315,15 @@ impl StacksApi {
                 DeployTarget::Rollback(request) => stacks::plan_rollback(view, request, &mut ids),
             };
             let planned = planned.map_err(|conflicts| rejected(&state, &stack, &goal, &conflicts));
-            let result = planned.as_ref().ok().and_then(|plan| plan.result.as_ref());
+            let planned_state = planned.as_ref().ok().and_then(|plan| plan.result.as_ref());
             let is_partial = planned.as_ref().is_ok_and(|plan| plan.tasks.is_partial);
-            let of_losses = result.map(|after| match &goal {
+            let loss_check = planned_state.map(|after| match &goal {
                 DeployTarget::Spec(_) => host_loss::admit(view, after, is_partial, voters),
                 DeployTarget::Rollback(_) => Ok(host_loss::warnings(view, after, voters)),
             });
-            (state, planned, of_losses)
+            (state, planned, loss_check)
         });
-        let (state, planned, of_losses) = planning
+        let (state, planned, loss_check) = planning
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
@@ -334,7 +341,7 @@ impl StacksApi {
             remarks.losses.extend(exposures);
         }
         let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
-        if let Some(admitted) = of_losses {
+        if let Some(admitted) = loss_check {
             warnings.extend(admitted.map_err(|errors| changes::unsurvivable(&errors))?);
         }
         if let Some(begin) = &mut plan.begin {
@@ -348,7 +355,8 @@ impl StacksApi {
         Ok((plan, warnings, admission))
     }
 
-    /// Proposes the command, after those parts of its release that do not fit into it.
+    /// Proposes the command that begins the deployment. If its release is too large for one command, the parts of the
+    /// release are uploaded first, in as few commands as possible.
     async fn begin(
         &self,
         context: RequestContext,
@@ -356,7 +364,7 @@ impl StacksApi {
     ) -> Result<Version, Status> {
         begin.author = current_call::author();
         let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
-        if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {
+        if !fits && let ReleaseSource::New { upload, parts, .. } = &mut begin.source {
             let id = RequestId::from_bits(self.handle.platform.random.wide_bits());
             *upload = Some((id, parts.len()));
             let mut rest = std::mem::take(parts).into_iter().peekable();
@@ -381,7 +389,8 @@ impl StacksApi {
     }
 }
 
-/// Lists what the admission would deny beside the conflicts, so one correction of the file is enough.
+/// Builds the error for a plan with conflicts. It also lists what the admission would deny, so one correction of the
+/// file is enough.
 fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Conflict]) -> Status {
     if let Err(denials) = check_stack(state, stack) {
         return changes::denied(true, &denials);

@@ -1,5 +1,8 @@
-//! Requests about volumes that travel through a node's session, and the surveys that bring the node's volumes into
-//! the replicated state.
+//! Sends requests about volumes through a node's session, and brings the node's volumes into the replicated state.
+//!
+//! A survey has the node write the markers that are due and report its volumes, and then proposes the differences
+//! from the state. The surveys of one session run one at a time, so their results reach the log in order. Wherever a
+//! survey takes a list of names, an empty list stands for all volumes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +40,7 @@ const REQUESTS_MAX: usize = 16;
 /// Maximum time for a node's response to a survey. Its engine may hang.
 const SURVEY_MAX: Duration = Duration::from_secs(30);
 
-/// The same for the confirmation of a current copy. A person may wait for it.
+/// Maximum time for a node's confirmation of a current copy. A user may be waiting for it.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of names that a node looks up one by one. It lists all its volumes for more.
@@ -52,7 +55,8 @@ const ADMISSION_MAX: Duration = Duration::from_mins(10);
 
 type Pending = (Request, oneshot::Sender<v1::VolumeResponse>);
 
-/// The session's side of the channels.
+/// The end of the channel that the node's session holds. It numbers the requests, and returns each response to its
+/// caller.
 #[derive(Debug)]
 pub(super) struct Inbox {
     requests: mpsc::Receiver<Pending>,
@@ -60,7 +64,7 @@ pub(super) struct Inbox {
     sequence: u64,
 }
 
-/// The callers' side. It lasts as long as one session.
+/// The end of the channel through which callers send requests to one node. It lasts as long as one session.
 #[derive(Debug)]
 pub(crate) struct NodeVolumes {
     pub(crate) node: NodeId,
@@ -85,24 +89,24 @@ pub(crate) struct LatestSurvey {
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
     /// Writers for which a task waits, by volume.
     pub(crate) foreign_writers: BTreeMap<String, ForeignWriter>,
-    /// Writers beside which the data is not replaced.
+    /// Processes outside the cluster that write to a volume, by volume. The data of such a volume is not replaced.
     pub(crate) any_foreign_writers: BTreeMap<String, ForeignWriter>,
     /// The volumes whose former data has writes that the current data may lack.
     pub(crate) missed_writes: BTreeSet<String>,
     /// Log index at the first survey of the session. The node has missed the generations up to there.
     first_index: Option<u64>,
-    /// The latest finished operation of the node that it knows to be finished.
+    /// The latest finished operation that the node has been notified of.
     pub(crate) settled: Option<muster_types::id::OperationId>,
 }
 
 impl LatestSurvey {
-    fn note_writers(&mut self, names: &[String], found: &[v1::NodeVolume]) {
-        for known in [&mut self.foreign_writers, &mut self.any_foreign_writers] {
-            known.retain(|name, _| !names.is_empty() && !names.contains(name));
+    fn note_writers(&mut self, names: &[String], reported: &[v1::NodeVolume]) {
+        for writers in [&mut self.foreign_writers, &mut self.any_foreign_writers] {
+            writers.retain(|name, _| !names.is_empty() && !names.contains(name));
         }
         self.missed_writes
             .retain(|name| !names.is_empty() && !names.contains(name));
-        for volume in found {
+        for volume in reported {
             if volume.has_missed_writes {
                 self.missed_writes.insert(volume.name.clone());
             }
@@ -115,14 +119,14 @@ impl LatestSurvey {
     }
 }
 
-/// Returns the paths that were bound while the node could not look at them. They need a report even
-/// if it has nothing there.
+/// Returns the host paths that were pinned while this node could not be searched. The node must report them even if
+/// it has nothing there.
 fn awaited_from(state: &State, node: NodeId, names: &[String]) -> Vec<String> {
     let awaited = state.volumes().pinned().filter(|volume| {
         volume
             .unsearched
             .as_ref()
-            .is_some_and(|all| all.nodes.contains(&node))
+            .is_some_and(|unsearched| unsearched.nodes.contains(&node))
             && (names.is_empty() || names.contains(&volume.name))
     });
     awaited.map(|volume| volume.name.clone()).collect()
@@ -164,7 +168,7 @@ pub(super) fn channel(node: NodeId) -> (Arc<NodeVolumes>, Inbox) {
 }
 
 impl Inbox {
-    /// Cancel-safe.
+    /// Returns the next request to send to the node. This is cancel-safe.
     pub(super) async fn next(&mut self) -> Option<v1::VolumeRequest> {
         let (request, caller) = self.requests.recv().await?;
         self.sent.retain(|_, caller| !caller.is_closed());
@@ -263,25 +267,25 @@ impl NodeVolumes {
         let response = response
             .map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
         self.accept_in_use(replica, &response.running_tasks).await?;
-        let mut found = response.error.map_or(Ok(response.volumes), Err)?;
-        found.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
+        let mut reported = response.error.map_or(Ok(response.volumes), Err)?;
+        reported.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
 
         let (mut changes, is_first) = replica.read(|state| {
             (
-                changes(state, self.node, &names, &found),
+                changes(state, self.node, &names, &reported),
                 !state.volumes().is_surveyed(self.node),
             )
         });
         let absent = awaited
             .into_iter()
-            .filter(|name| found.iter().all(|volume| volume.name != *name));
+            .filter(|name| reported.iter().all(|volume| volume.name != *name));
         changes.extend(absent.map(|name| (name, None)));
-        self.latest().note_writers(&names, &found);
+        self.latest().note_writers(&names, &reported);
         if with_sizes {
             let details = &mut self.latest().details;
             details.retain(|name, _| !is_complete && !names.contains(name));
             details.extend(
-                found
+                reported
                     .into_iter()
                     .map(|volume| (volume.name.clone(), volume)),
             );
@@ -324,14 +328,16 @@ impl NodeVolumes {
         Ok(())
     }
 
+    /// Accepts the volumes that the node's running tasks use, so those volumes do not wait for nodes that have not
+    /// reported since a recovery.
     async fn accept_in_use(&self, replica: &Replica, running: &[String]) -> Result<(), String> {
         let names = replica.read(|state| {
-            let is_own = |id: &TaskId| {
+            let is_on_this_node = |id: &TaskId| {
                 let task = state.task(*id);
                 task.is_some_and(|task| task.node_id == Some(self.node))
             };
             let running = running.iter().filter_map(|id| id.parse().ok());
-            unreported::in_use(state, running.filter(is_own))
+            unreported::in_use(state, running.filter(is_on_this_node))
                 .into_iter()
                 .collect::<Vec<_>>()
         });
@@ -343,7 +349,8 @@ impl NodeVolumes {
         Ok(())
     }
 
-    /// The first report of a node counts even without changes.
+    /// Proposes the changes, in several commands if they are large. The first report of a node is proposed even
+    /// without changes, because it marks the node as surveyed.
     async fn report(
         &self,
         replica: &Replica,
@@ -369,23 +376,31 @@ impl NodeVolumes {
         Ok(())
     }
 
+    /// Returns the host storage that the survey asks about: that of the state, and that of the specs which are being
+    /// admitted.
     fn host_volumes(
         &self,
         state: &State,
         names: &[String],
         claims: &[Claim],
     ) -> BTreeMap<String, HostVolume> {
-        let known = state.volumes();
-        let mut all = host_storage::all(state);
+        let volume_table = state.volumes();
+        let mut storages = host_storage::all(state);
         let admitted = &mut self.latest().admitted;
-        admitted.retain(|name, (_, at)| at.elapsed() < ADMISSION_MAX && known.get(name).is_none());
+        admitted.retain(|name, (_, admitted_at)| {
+            admitted_at.elapsed() < ADMISSION_MAX && volume_table.get(name).is_none()
+        });
         for (name, (storage, _)) in admitted {
-            all.entry(name.clone()).or_insert_with(|| storage.clone());
+            storages
+                .entry(name.clone())
+                .or_insert_with(|| storage.clone());
         }
-        all.retain(|name, _| names.is_empty() || names.contains(name));
-        let described = all.into_iter().map(|(name, storage)| {
-            let is_settled = |row: &Volume| {
-                row.content.has_data() && row.provisional_for.is_none() && row.unsearched.is_none()
+        storages.retain(|name, _| names.is_empty() || names.contains(name));
+        let described = storages.into_iter().map(|(name, storage)| {
+            let is_settled = |volume: &Volume| {
+                volume.content.has_data()
+                    && volume.provisional_for.is_none()
+                    && volume.unsearched.is_none()
             };
             let volume = HostVolume {
                 storage: Some((&storage).into()),
@@ -393,7 +408,7 @@ impl NodeVolumes {
                     .iter()
                     .find(|claim| claim.name == name)
                     .map(Into::into),
-                is_searched: !names.is_empty() || !known.get(&name).is_some_and(is_settled),
+                is_searched: !names.is_empty() || !volume_table.get(&name).is_some_and(is_settled),
             };
             (name, volume)
         });
@@ -433,29 +448,34 @@ pub(crate) async fn confirm_current(
         return Err(format!("its node {node_name} does not respond"));
     }
     replica.read(|state| {
-        let known = state.volumes();
-        let is_there = with_data(state)
-            .is_some_and(|volume| volume.node == Some(node) && known.is_present(&volume));
-        (is_there && !known.is_unconfirmed() && !known.lacks_reports(name))
-            .then_some(())
-            .ok_or_else(|| format!("its node {node_name} has not confirmed the current data"))
+        let volume_table = state.volumes();
+        let is_present = with_data(state)
+            .is_some_and(|volume| volume.node == Some(node) && volume_table.is_present(&volume));
+        if is_present && !volume_table.is_unconfirmed() && !volume_table.lacks_reports(name) {
+            Ok(())
+        } else {
+            Err(format!(
+                "its node {node_name} has not confirmed the current data"
+            ))
+        }
     })
 }
 
+/// Returns the differences between the node's report and the state. `None` stands for a copy that is gone.
 fn changes(
     state: &State,
     node: NodeId,
     names: &[String],
-    found: &[v1::NodeVolume],
+    reported: &[v1::NodeVolume],
 ) -> Vec<(String, Option<VolumeCopy>)> {
-    let known = state.volumes();
-    let copies = found.iter().map(|volume| {
+    let volume_table = state.volumes();
+    let copies = reported.iter().map(|volume| {
         let copy = VolumeCopy::try_from(volume).ok();
         (volume.name.as_str(), copy)
     });
-    let present: BTreeSet<&str> = found.iter().map(|volume| volume.name.as_str()).collect();
+    let present: BTreeSet<&str> = reported.iter().map(|volume| volume.name.as_str()).collect();
     let requested: Vec<&str> = if names.is_empty() {
-        known.names_on(node).collect()
+        volume_table.names_on(node).collect()
     } else {
         names.iter().map(String::as_str).collect()
     };
@@ -465,7 +485,7 @@ fn changes(
         .map(|name| (name, None));
     let changed = copies
         .chain(gone)
-        .filter(|(name, copy)| known.copy(name, node) != *copy);
+        .filter(|(name, copy)| volume_table.copy(name, node) != *copy);
     changed
         .map(|(name, copy)| (name.to_owned(), copy))
         .collect()

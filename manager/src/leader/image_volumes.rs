@@ -51,7 +51,8 @@ pub(crate) async fn run(replica: Replica, sessions: Sessions, stop: Cancellation
     .await;
 }
 
-/// `checked` has the tasks that have no such data. Returns whether there were others.
+/// Sends the nodes the tasks that may have data in a volume of their image. `checked` collects the tasks that turned
+/// out to have none, which later passes skip. Returns whether any task was left to check.
 async fn pass(replica: &Replica, sessions: &Sessions, checked: &mut BTreeSet<TaskId>) -> bool {
     let mut by_node = BTreeMap::<NodeId, Vec<TaskId>>::new();
     replica.read(|state| {
@@ -84,7 +85,8 @@ async fn pass(replica: &Replica, sessions: &Sessions, checked: &mut BTreeSet<Tas
     !by_node.is_empty()
 }
 
-/// Returns the tasks that have no such data.
+/// Has one node keep the image volumes of these tasks, and adds those volumes to their services. Returns the tasks
+/// that have no such volumes.
 async fn keep_on_node(
     replica: &Replica,
     node: &NodeVolumes,

@@ -1,4 +1,5 @@
-//! An image of the cluster on the wire, with the addresses of its holders.
+//! Computes the digest of a pushed image, and converts the image to its message, which has the addresses of its
+//! holders. The API and the backups of the cluster's state both use this.
 
 use muster_core::{state::State, volumes::node_name};
 use muster_proto::{digest::digest_of, v1};
@@ -12,7 +13,10 @@ pub(crate) fn digest(variants: &[ImageVariant]) -> String {
     if let [only] = variants {
         return only.config.clone();
     }
-    let configs: String = variants.iter().map(|one| one.config.as_str()).collect();
+    let configs: String = variants
+        .iter()
+        .map(|variant| variant.config.as_str())
+        .collect();
     format!("sha256:{}", digest_of(configs.as_bytes()))
 }
 

@@ -1,7 +1,8 @@
-//! Carries out moves, backups and restores: sends each node its jobs, and proposes the commands that
-//! [`muster_core::volumes::operations`] decides on.
+//! Carries out moves, backups, restores and verifications on the leader. Each round sends every node its jobs,
+//! collects their statuses, and proposes the commands that [`muster_core::volumes::operations`] decides on.
 //!
-//! Jobs of nodes outlive a leader. The next one sends the same jobs, and receives their statuses.
+//! The job of a node outlives the leader that started it. The next leader sends the same job again, and receives its
+//! status. Jobs that only access a store, and backups of the cluster's state, run in the leader's own process.
 
 pub(crate) mod choice;
 mod engine_images;
@@ -67,13 +68,14 @@ pub(crate) struct OperationRunner {
 /// The host of a job. `None` stands for the leader's own process.
 type JobHost = Option<NodeId>;
 
-/// What the leader keeps during one term.
+/// What the leader keeps in memory during one term.
 #[derive(Default)]
-struct Round {
+struct TermState {
     requests: JoinSet<(JobHost, Vec<v1::VolumeJobStatus>)>,
     /// Nodes that have yet to respond. Each gets one request at a time, which keeps them in order.
     awaited: BTreeSet<NodeId>,
-    own_jobs: BTreeMap<OperationId, AbortHandle>,
+    /// The jobs that run in the leader's own process.
+    local_jobs: BTreeMap<OperationId, AbortHandle>,
     reports: BTreeMap<(OperationId, JobHost), JobReport>,
     responded_at: BTreeMap<NodeId, Instant>,
 }
@@ -102,7 +104,7 @@ impl OperationRunner {
 
     async fn lead(&self, term: Option<muster_types::version::Term>) {
         let mut ids = RandomIds(Arc::clone(&self.platform.random));
-        let mut round = Round::default();
+        let mut term_state = TermState::default();
         let mut check_at = Instant::now();
         let mut expire_at = Instant::now() + EXPIRY_INTERVAL;
         while term.is_some() && self.replica.leading() == term {
@@ -114,12 +116,12 @@ impl OperationRunner {
                     liveness: &liveness,
                     now,
                 };
-                self.collect(state, &mut round);
+                self.collect_reports(state, &mut term_state);
                 let mut commands: Vec<_> = state
                     .operations()
                     .active
                     .iter()
-                    .filter_map(|row| round.next(view, row))
+                    .filter_map(|operation| term_state.next_command(view, operation))
                     .collect();
                 if check_at <= Instant::now() {
                     check_at = Instant::now() + IDLE_INTERVAL;
@@ -130,7 +132,8 @@ impl OperationRunner {
                 }
                 if expire_at <= Instant::now() {
                     expire_at = Instant::now() + EXPIRY_INTERVAL;
-                    driver::expired(view).for_each(|copy| self.expire(state, copy, &mut round));
+                    driver::expired(view)
+                        .for_each(|copy| self.expire(state, copy, &mut term_state));
                 }
                 commands
             });
@@ -142,8 +145,8 @@ impl OperationRunner {
                 }
             }
             let is_active = self.replica.read(|state| {
-                self.start_own_jobs(state, &mut round);
-                self.send_jobs(state, &mut round);
+                self.start_local_jobs(state, &mut term_state);
+                self.send_jobs(state, &mut term_state);
                 !state.operations().active.is_empty()
             });
             let interval = if is_active {
@@ -157,35 +160,34 @@ impl OperationRunner {
         }
     }
 
-    fn collect(&self, state: &State, round: &mut Round) {
-        while let Some(finished) = round.requests.try_join_next() {
+    /// Stores the statuses that have arrived, and drops the reports and local jobs of operations that have finished.
+    fn collect_reports(&self, state: &State, term_state: &mut TermState) {
+        while let Some(finished) = term_state.requests.try_join_next() {
             let Ok((host, statuses)) = finished else {
                 continue;
             };
-            round.awaited.retain(|node| Some(*node) != host);
-            round.responded_at.extend(
-                host.filter(|_| !statuses.is_empty())
-                    .map(|node| (node, Instant::now())),
-            );
+            term_state.awaited.retain(|node| Some(*node) != host);
+            if let Some(node) = host
+                && !statuses.is_empty()
+            {
+                term_state.responded_at.insert(node, Instant::now());
+            }
             for status in statuses {
                 if let Ok(id) = status.id.parse() {
-                    round.reports.insert(
+                    term_state.reports.insert(
                         (id, host),
                         jobs::report(state, &self.cluster_key, host, status),
                     );
                 }
             }
         }
-        let row = |id: OperationId| {
-            state
-                .operations()
-                .active
-                .iter()
-                .find(|row| row.spec.id == id)
-        };
-        round.reports.retain(|(id, _), _| row(*id).is_some());
-        round.own_jobs.retain(|id, job| {
-            let is_wanted = row(*id).is_some_and(VolumeOperation::runs_on_leader);
+        let active = &state.operations().active;
+        let find_active = |id: OperationId| active.iter().find(|operation| operation.spec.id == id);
+        term_state
+            .reports
+            .retain(|(id, _), _| find_active(*id).is_some());
+        term_state.local_jobs.retain(|id, job| {
+            let is_wanted = find_active(*id).is_some_and(VolumeOperation::runs_on_leader);
             if !is_wanted {
                 job.abort();
             }
@@ -193,27 +195,30 @@ impl OperationRunner {
         });
     }
 
-    fn start_own_jobs(&self, state: &State, round: &mut Round) {
-        for row in state
+    fn start_local_jobs(&self, state: &State, term_state: &mut TermState) {
+        for operation in state
             .operations()
             .active
             .iter()
-            .filter(|row| row.runs_on_leader())
+            .filter(|operation| operation.runs_on_leader())
         {
-            if round.own_jobs.contains_key(&row.spec.id) {
+            if term_state.local_jobs.contains_key(&operation.spec.id) {
                 continue;
             }
-            let Some(job) = self.job(state, row, None, round) else {
+            let Some(job) = self.job(state, operation, None, term_state) else {
                 continue;
             };
             let id = job.id.clone();
             let host = Arc::clone(&self.host);
-            let of_state = row.spec.volumes.is_empty().then(|| {
-                self.back_up_state(job.clone(), row.spec.store().unwrap_or_default().to_owned())
+            let state_backup = operation.spec.volumes.is_empty().then(|| {
+                self.back_up_state(
+                    job.clone(),
+                    operation.spec.store().unwrap_or_default().to_owned(),
+                )
             });
-            let sizes = former_sizes::read(state, &self.cluster_key, row, Arc::clone(&host));
+            let sizes = former_sizes::read(state, &self.cluster_key, operation, Arc::clone(&host));
             let work = async move {
-                let status = match of_state {
+                let status = match state_backup {
                     Some(backup) => backup.await,
                     None => host.access_store(job, Vec::new()).await,
                 };
@@ -226,9 +231,10 @@ impl OperationRunner {
                     }],
                 )
             };
-            round
-                .own_jobs
-                .insert(row.spec.id, round.requests.spawn(platform::inherit(work)));
+            term_state.local_jobs.insert(
+                operation.spec.id,
+                term_state.requests.spawn(platform::inherit(work)),
+            );
         }
     }
 
@@ -249,9 +255,9 @@ impl OperationRunner {
                 down,
                 now,
             };
-            let lacking = copier.copy_all().await;
+            let missing_image_error = copier.copy_all().await;
             let state = replica.read(State::clone);
-            // The backup has the cluster key.
+            // The backup contains the cluster key, so it must not go to a store whose password may be known.
             if state
                 .operations()
                 .stores
@@ -280,79 +286,88 @@ impl OperationRunner {
                 );
             };
             let mut status = host.access_store(job, input).await;
-            if let Some(lacking) = lacking.filter(|_| status.error.is_empty()) {
-                status.error = lacking;
+            if let Some(missing_image_error) = missing_image_error
+                && status.error.is_empty()
+            {
+                status.error = missing_image_error;
             }
             status
         }
     }
 
-    /// A job that cannot be made counts as failed.
+    /// Returns the job of a host, if it has one now. If the job cannot be built, this records a failed report for it.
     fn job(
         &self,
         state: &State,
-        row: &VolumeOperation,
+        operation: &VolumeOperation,
         host: JobHost,
-        round: &mut Round,
+        term_state: &mut TermState,
     ) -> Option<v1::VolumeJob> {
-        let awaits_permission = round
+        let awaits_permission = term_state
             .reports
-            .get(&(row.spec.id, host))
+            .get(&(operation.spec.id, host))
             .is_some_and(|report| report.awaits_permission);
-        let permit = |job: v1::VolumeJob| v1::VolumeJob {
-            may_remove: awaits_permission && row.is_current(state),
-            ..job
-        };
-        let job = jobs::of(state, &self.cluster_key, row, host);
-        job.map(|job| job.map(permit)).unwrap_or_else(|error| {
-            let failure = Some(OperationFailure::Job(error));
-            round.reports.insert(
-                (row.spec.id, host),
-                JobReport {
-                    failure,
-                    ..JobReport::default()
-                },
-            );
-            None
-        })
+        match jobs::for_host(state, &self.cluster_key, operation, host) {
+            Ok(None) => None,
+            Ok(Some(job)) => Some(v1::VolumeJob {
+                may_remove: awaits_permission && operation.is_current(state),
+                ..job
+            }),
+            Err(error) => {
+                let failure = Some(OperationFailure::Job(error));
+                term_state.reports.insert(
+                    (operation.spec.id, host),
+                    JobReport {
+                        failure,
+                        ..JobReport::default()
+                    },
+                );
+                None
+            }
+        }
     }
 
-    fn send_jobs(&self, state: &State, round: &mut Round) {
+    /// Sends each node its current jobs, and the failed operations that it has to clean up. A node whose last request
+    /// is still open is skipped.
+    fn send_jobs(&self, state: &State, term_state: &mut TermState) {
         let operations = state.operations();
         for session in self.sessions.volumes().into_values() {
             let node = session.node;
-            if round.awaited.contains(&node) {
+            if term_state.awaited.contains(&node) {
                 continue;
             }
-            let is_there = |row: &&VolumeOperation| {
-                row.reader() == Some(node) || row.spec.writer() == Some(node)
+            let involves_node = |operation: &&VolumeOperation| {
+                operation.reader() == Some(node) || operation.spec.writer() == Some(node)
             };
             let jobs: Vec<_> = operations
                 .active
                 .iter()
-                .filter(is_there)
-                .filter_map(|row| self.job(state, row, Some(node), round))
+                .filter(involves_node)
+                .filter_map(|operation| self.job(state, operation, Some(node), term_state))
                 .collect();
-            let known = session.latest().settled;
-            let news: Vec<_> = operations
+            let last_settled = session.latest().settled;
+            let newly_finished: Vec<_> = operations
                 .finished
                 .iter()
                 .rev()
-                .filter(is_there)
-                .take_while(|row| Some(row.spec.id) != known)
+                .filter(involves_node)
+                .take_while(|operation| Some(operation.spec.id) != last_settled)
                 .collect();
-            if jobs.is_empty() && news.is_empty() {
+            if jobs.is_empty() && newly_finished.is_empty() {
                 continue;
             }
-            let settled = news.first().map(|row| row.spec.id).or(known);
-            let abandoned = news
+            let settled = newly_finished
+                .first()
+                .map(|operation| operation.spec.id)
+                .or(last_settled);
+            let abandoned = newly_finished
                 .into_iter()
-                .filter(|row| row.failure.is_some())
-                .map(|row| jobs::bare(state, row))
+                .filter(|operation| operation.failure.is_some())
+                .map(|operation| jobs::common_fields(state, operation))
                 .collect();
             let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
-            round.awaited.insert(node);
-            round.requests.spawn(platform::inherit(async move {
+            term_state.awaited.insert(node);
+            term_state.requests.spawn(platform::inherit(async move {
                 let request = Request::Jobs(v1::volume_request::Jobs { jobs, abandoned });
                 let response = session.exchange(request).await.unwrap_or_default();
                 session.latest().settled = settled;
@@ -365,7 +380,9 @@ impl OperationRunner {
         }
     }
 
-    fn expire(&self, state: &State, copy: &LeftCopy, round: &mut Round) {
+    /// Deletes the copy that a move has left behind, if the current data is confirmed, and then removes it from the
+    /// state.
+    fn expire(&self, state: &State, copy: &LeftCopy, term_state: &mut TermState) {
         let session = self.sessions.volumes_of(copy.node);
         // The files at a path of the host stay, with the record that they are superseded.
         let is_kept = muster_core::volumes::host_storage::of(state, &copy.name).is_some();
@@ -375,7 +392,7 @@ impl OperationRunner {
         let replica = self.replica.clone();
         let sessions = self.sessions.clone();
         let copy = copy.clone();
-        round.requests.spawn(platform::inherit(async move {
+        term_state.requests.spawn(platform::inherit(async move {
             let is_gone = match session {
                 Some(session) => {
                     confirm_current(&replica, &sessions, &copy.name)
@@ -400,24 +417,35 @@ impl OperationRunner {
     }
 }
 
-impl Round {
-    fn next(&self, view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationCommand> {
-        let silent = JobReport::default();
-        let of = |host: JobHost| self.reports.get(&(row.spec.id, host)).unwrap_or(&silent);
-        let of_node = |node: Option<NodeId>| node.map_or(&silent, |node| of(Some(node)));
-        let reader = if row.runs_on_leader() {
-            of(None)
-        } else {
-            of_node(row.reader())
+impl TermState {
+    /// Returns the next command for the operation, based on the latest reports of its hosts. An old report of the
+    /// writer counts only if it is a failure.
+    fn next_command(
+        &self,
+        view: ClusterView<'_>,
+        operation: &VolumeOperation,
+    ) -> Option<OperationCommand> {
+        let no_report = JobReport::default();
+        let report_of = |host: JobHost| {
+            self.reports
+                .get(&(operation.spec.id, host))
+                .unwrap_or(&no_report)
         };
-        let mut writer = of_node(row.spec.writer());
-        let responded_at = row
+        let report_of_node =
+            |node: Option<NodeId>| node.map_or(&no_report, |node| report_of(Some(node)));
+        let reader = if operation.runs_on_leader() {
+            report_of(None)
+        } else {
+            report_of_node(operation.reader())
+        };
+        let mut writer = report_of_node(operation.spec.writer());
+        let responded_at = operation
             .spec
             .writer()
             .and_then(|node| self.responded_at.get(&node));
         if writer.failure.is_none() && responded_at.is_none_or(|at| at.elapsed() > REPORT_AGE_MAX) {
-            writer = &silent;
+            writer = &no_report;
         }
-        driver::next(view, row, reader, writer)
+        driver::next(view, operation, reader, writer)
     }
 }

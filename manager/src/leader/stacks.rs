@@ -49,7 +49,7 @@ impl Deployer {
         stop.run_until_cancelled(leading).await;
     }
 
-    /// Returns when this term is over.
+    /// Advances the deployments until this manager's term as leader is over.
     async fn lead(&self) {
         let term = self.replica.leading();
         let began = Instant::now();

@@ -25,10 +25,10 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Interval between two surveys of a node. They find volumes that were created or removed by hand.
-const INTERVAL: Duration = Duration::from_secs(15);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Delay after a survey that failed.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Maximum wait for nodes that do not report after an upgrade or a restore. It covers their search for the managers.
 const CONFIRM_MAX: Duration = Duration::from_secs(20);
@@ -67,7 +67,7 @@ struct Surveyor {
 
 impl Surveyor {
     async fn check(&mut self) {
-        let command = self.survey().map(Command::Volumes).or_else(|| {
+        let command = self.start_surveys().map(Command::Volumes).or_else(|| {
             let are_due = self.replica.read(default_backups::are_due);
             are_due.then(|| OperationCommand::BeginDefaultBackups.into())
         });
@@ -78,34 +78,35 @@ impl Surveyor {
         }
     }
 
-    /// Starts the surveys that are due. Returns the command that ends a wait for the nodes, once one is due.
-    fn survey(&mut self) -> Option<VolumeCommand> {
+    /// Starts the surveys that are due. While the volumes are unconfirmed, returns the command that confirms them
+    /// once all nodes have reported or [`CONFIRM_MAX`] has passed.
+    fn start_surveys(&mut self) -> Option<VolumeCommand> {
         while let Some(Ok(node)) = self.surveys.try_join_next() {
             self.running.remove(&node);
         }
         let sessions = self.sessions.volumes();
-        for volumes in sessions.values() {
-            if self.running.contains(&volumes.node) {
+        for session in sessions.values() {
+            if self.running.contains(&session.node) {
                 continue;
             }
-            let Some(names) = self.due(volumes) else {
+            let Some(names) = self.due_names(session) else {
                 continue;
             };
-            self.running.insert(volumes.node);
-            let volumes = Arc::clone(volumes);
+            self.running.insert(session.node);
+            let session = Arc::clone(session);
             let replica = self.replica.clone();
             self.surveys.spawn(platform::inherit(async move {
-                if let Err(error) = volumes.survey(&replica, names, false).await {
-                    tracing::debug!(node = %volumes.node, error, "the node's volumes are unknown");
-                    sleep(RETRY).await;
+                if let Err(error) = session.survey(&replica, names, false).await {
+                    tracing::debug!(node = %session.node, error, "the node's volumes are unknown");
+                    sleep(RETRY_DELAY).await;
                 }
-                volumes.node
+                session.node
             }));
         }
         let has_reported = |node: NodeId| {
             sessions
                 .get(&node)
-                .is_some_and(|volumes| volumes.latest().surveyed_at.is_some())
+                .is_some_and(|session| session.latest().surveyed_at.is_some())
         };
         let have_all_reported = self.replica.read(|state| {
             state
@@ -117,32 +118,34 @@ impl Surveyor {
         (have_all_reported || since.elapsed() >= CONFIRM_MAX).then_some(VolumeCommand::Confirm)
     }
 
-    /// Returns the names for the node's next survey if one is due. No names stand for all.
-    fn due(&self, volumes: &NodeVolumes) -> Option<Vec<String>> {
+    /// Returns the names for the node's next survey, or `None` if no survey is due. An empty list stands for all
+    /// volumes.
+    fn due_names(&self, session: &NodeVolumes) -> Option<Vec<String>> {
         self.replica.read(|state| {
-            let known = state.volumes();
-            let mut latest = volumes.latest();
-            if latest.surveyed_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
+            let volume_table = state.volumes();
+            let mut latest = session.latest();
+            if latest
+                .surveyed_at
+                .is_none_or(|at| at.elapsed() >= SURVEY_INTERVAL)
+            {
                 return Some(Vec::new());
             }
             let index = state.applied().index;
             if std::mem::replace(&mut latest.examined, index) == index {
                 return None;
             }
-            let unclaimed = known
-                .unmarked_on(volumes.node)
+            let unclaimed = volume_table
+                .unmarked_on(session.node)
                 .filter(|volume| latest.claimed.get(&volume.name) != Some(&volume.marker()));
-            let earlier = known
-                .to_supersede_on(volumes.node)
+            let to_supersede = volume_table
+                .to_supersede_on(session.node)
                 .filter(|(volume, marker)| latest.superseded.get(&volume.name) != Some(marker));
-            let due = unclaimed.chain(earlier.map(|(volume, _)| volume));
-            Some(
-                due.map(|volume| volume.name.clone())
-                    .collect::<BTreeSet<_>>()
-                    .into_iter()
-                    .collect::<Vec<_>>(),
-            )
-            .filter(|names| !names.is_empty())
+            let due = unclaimed.chain(to_supersede.map(|(volume, _)| volume));
+            let names: BTreeSet<_> = due.map(|volume| volume.name.clone()).collect();
+            if names.is_empty() {
+                return None;
+            }
+            Some(names.into_iter().collect())
         })
     }
 }

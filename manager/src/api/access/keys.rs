@@ -1,5 +1,5 @@
-//! Carries out the steps of [`muster_core::cluster::keys`]. The client drives them, because a new cluster key stops the backups
-//! of the state until a person has taken the stores' new passwords.
+//! Carries out the steps of [`muster_core::cluster::keys`]. The client drives them, because a new cluster key
+//! stops the backups of the state until a person has taken the stores' new passwords.
 
 use muster_core::{
     cluster::{

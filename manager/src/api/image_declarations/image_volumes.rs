@@ -28,7 +28,8 @@ use super::ImageInspector;
 const TARGETS_MAX: usize = 4;
 
 impl ImageInspector {
-    /// Returns warnings.
+    /// Adds a named volume to the spec for each of the image's volumes and each mount without a name, where the
+    /// module's rules call for one. Returns warnings.
     pub(in crate::api) async fn keep_image_volumes(
         &self,
         spec: &mut ServiceSpec,
@@ -192,6 +193,7 @@ fn has_same_directories(before: &ServiceSpec, after: &ServiceSpec) -> bool {
         && before.labels.get(IMAGE_VOLUMES_LABEL) == after.labels.get(IMAGE_VOLUMES_LABEL)
 }
 
+/// Returns whether the change leaves the running containers of the service in place.
 fn keeps_containers(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let mut next = after.template();
     // A request may leave out the revisions of secrets and configs, which then stay.

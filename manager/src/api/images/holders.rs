@@ -1,4 +1,8 @@
-//! Copies images to their holders, and replaces the copies that are lost.
+//! Copies pushed images to their holders, which are the nodes that keep an image's blobs for the others.
+//!
+//! A push calls this once. The leader also repeats it for all images whenever the set of running nodes changes, and
+//! at an interval. A holder that is down stays in the state until enough other nodes have a copy. A needed image that
+//! no node holds is restored from a backup store.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,14 +33,15 @@ use crate::{
     },
 };
 
-/// Interval of checks for a change of the nodes, and of passes without one.
+/// Interval between two checks for a change of the nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between two passes over the images while the nodes do not change.
 const PASS_INTERVAL: Duration = Duration::from_secs(300);
 const COPY_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Maximum number of nodes that are tried for one image.
 const ATTEMPTS_MAX: usize = 3 * HOLDERS;
-/// A node with less room receives a push only if no other has more.
-const ROOMY_BYTES: u64 = 2 << 30;
+/// The search for the receiver of a push stops at the first node with this much free space.
+const AMPLE_FREE_BYTES: u64 = 2 << 30;
 
 #[derive(Default)]
 pub(super) struct ImageCopies {
@@ -77,7 +82,7 @@ impl ImageService {
             .filter(|other| other.blobs().any(|blob| blobs.contains(blob)));
         let sources: BTreeSet<_> = related
             .chain([image])
-            .flat_map(|one| &one.holders)
+            .flat_map(|related_image| &related_image.holders)
             .copied()
             .filter(|source| *source != node && !down.contains(source))
             .collect();
@@ -107,17 +112,18 @@ impl ImageService {
             .take(ATTEMPTS_MAX)
     }
 
+    /// Chooses the node that receives a push, and returns it with the blobs that it lacks.
     pub(super) async fn choose_receiver(
         &self,
         state: &State,
         image: &ClusterImage,
     ) -> Result<v1::BeginPushResponse, Status> {
         let mut best = Err(Status::unavailable("no node is up; see `muster status`"));
-        let mut most = 0;
+        let mut most_free_bytes = 0;
         for node in self.candidates(state, image) {
             match self.copy(state, image, node).await {
-                Ok(status) if status.free_bytes >= most => {
-                    most = status.free_bytes;
+                Ok(status) if status.free_bytes >= most_free_bytes => {
+                    most_free_bytes = status.free_bytes;
                     best = Ok(v1::BeginPushResponse {
                         node_id: node.to_string(),
                         missing: status.missing,
@@ -126,13 +132,14 @@ impl ImageService {
                 Ok(_) => {}
                 Err(error) => best = best.or(Err(error)),
             }
-            if most >= ROOMY_BYTES {
+            if most_free_bytes >= AMPLE_FREE_BYTES {
                 break;
             }
         }
         best
     }
 
+    /// Has the candidates copy the image until [`HOLDERS`] of them have it, or none is left.
     pub(super) async fn replicate(&self, state: &State, image: &ClusterImage) -> ImageCopies {
         let mut candidates = self.candidates(state, image);
         let mut copies = ImageCopies::default();
@@ -164,14 +171,15 @@ impl ImageService {
         }
     }
 
-    /// The leader's loop.
+    /// Repairs the copies of all images for as long as this manager runs. It does nothing while the manager does not
+    /// lead.
     pub async fn keep_copies(&self) -> Infallible {
         let handle = &self.handle;
-        let mut last = None::<(BTreeSet<NodeId>, Instant)>;
+        let mut last_pass = None::<(BTreeSet<NodeId>, Instant)>;
         loop {
             sleep(CHECK_INTERVAL).await;
             if handle.replica.leading().is_none() {
-                last = None;
+                last_pass = None;
                 continue;
             }
             let down = handle.leases.down_now();
@@ -182,12 +190,12 @@ impl ImageService {
                     .filter(|id| !down.contains(id))
                     .collect()
             });
-            if last
+            if last_pass
                 .as_ref()
-                .is_none_or(|(nodes, at)| *nodes != up || Instant::now() >= *at)
+                .is_none_or(|(nodes, next_pass_at)| *nodes != up || Instant::now() >= *next_pass_at)
             {
                 match self.repair(&up).await {
-                    Ok(delay) => last = Some((up, Instant::now() + delay)),
+                    Ok(delay) => last_pass = Some((up, Instant::now() + delay)),
                     Err(error) => tracing::debug!(
                         "the copies of images were not checked: {}",
                         error.message()
@@ -205,12 +213,10 @@ impl ImageService {
             .into_iter()
             .filter(|image| lost.contains(image.digest.as_str()));
         let images: Vec<_> = lost.map(|image| show(state, image)).collect();
-        for store in state
-            .operations()
-            .stores
-            .values()
-            .filter(|_| !images.is_empty())
-        {
+        if images.is_empty() {
+            return false;
+        }
+        for store in state.operations().stores.values() {
             let job = v1::VolumeJob {
                 action: Action::RestoreImages.into(),
                 repository: backup_stores::repository(
@@ -237,7 +243,8 @@ impl ImageService {
         false
     }
 
-    /// Returns the time until the next pass.
+    /// Makes one pass: expires unused images, replaces missing copies, and has the nodes remove the blobs that they
+    /// no longer need. Returns the time until the next pass.
     async fn repair(&self, up: &BTreeSet<NodeId>) -> Result<Duration, Status> {
         let mut delay = PASS_INTERVAL;
         self.expire().await?;
@@ -246,7 +253,9 @@ impl ImageService {
         let mut lost = BTreeSet::new();
         for image in state.images().iter().rev() {
             let copies = self.replicate(&state, image).await;
-            lost.extend(copies.holders.is_empty().then_some(image.digest.as_str()));
+            if copies.holders.is_empty() {
+                lost.insert(image.digest.as_str());
+            }
             // A holder that is away keeps its copy until enough others have one.
             let removed = if copies.holders.len() == HOLDERS {
                 &image.holders - &copies.holders
@@ -259,16 +268,14 @@ impl ImageService {
                 tracing::warn!(image = image.name, %node, "a node has no copy of an image: {why}");
             }
             if !added.is_empty() || !removed.is_empty() {
+                let command = ImageCommand::ChangeHolders {
+                    digest: image.digest.clone(),
+                    added,
+                    removed,
+                };
                 handle
                     .replica
-                    .propose(
-                        ImageCommand::ChangeHolders {
-                            digest: image.digest.clone(),
-                            added,
-                            removed,
-                        }
-                        .into(),
-                    )
+                    .propose(command.into())
                     .await
                     .map_err(|error| crate::status::unproposed(&error))?;
             }

@@ -1,4 +1,7 @@
-//! Removes images from the state, and their blobs from the nodes.
+//! Removes images from the state, and then their blobs from the nodes.
+//!
+//! A removal deletes no blob that another image or an unfinished push needs. A blob that cannot be deleted at once is
+//! deleted by a later pass of the leader, once it is old.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -29,8 +32,8 @@ const RETAIN_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of nodes that remove blobs at the same time.
 const NODES_MAX: usize = 32;
 
-/// The digests and blobs of pushes that have begun, the oldest first. Their clients skip the layers that a node had
-/// then.
+/// The digests and blobs of the pushes that have begun, oldest first. Their blobs must stay, because a client does
+/// not send the layers that the node had when its push began.
 #[derive(Debug, Default)]
 pub(super) struct OpenPushes(VecDeque<(String, Vec<String>)>);
 
@@ -97,7 +100,8 @@ impl ImageService {
         Ok(response)
     }
 
-    /// Has the nodes remove the blobs that only images of the state `before` had. Otherwise they go when they are old.
+    /// Has the nodes remove the blobs that the state `before` needed and the current state does not. Records the
+    /// freed bytes in the response, and whether some blobs stay for a later pass.
     async fn free(&self, before: &State, response: &mut v1::RemoveClusterImagesResponse) {
         let handle = &self.handle;
         let pushes = self.pushes.lock().await;
@@ -111,7 +115,7 @@ impl ImageService {
         let is_backing_up = state
             .operations()
             .newest_first()
-            .any(|row| row.is_active() && row.runs_on_leader());
+            .any(|operation| operation.is_active() && operation.runs_on_leader());
         if removed.is_empty() || is_backing_up {
             response.is_delayed = !unneeded.is_empty();
             return;
@@ -128,7 +132,8 @@ impl ImageService {
         response.freed_bytes = Some(freed.into_iter().flatten().sum());
     }
 
-    /// Has the node remove the blobs that it does not hold, if they are old or `removed`. Returns their size.
+    /// Has the node remove the blobs that belong to none of the images it holds, if they are old or listed in
+    /// `removed`. Returns the freed bytes, or `None` if the node has not reported them.
     pub(super) async fn retain(
         &self,
         state: &State,
@@ -150,7 +155,7 @@ impl ImageService {
         response.ok()?.ok()?.into_inner().freed_bytes
     }
 
-    /// Notes the images that have become unused, and removes those that have long been.
+    /// Records which images have become unused, and removes those that have been unused for a long time.
     pub(super) async fn expire(&self) -> Result<(), Status> {
         let handle = &self.handle;
         let state = handle.state().await?;

@@ -1,4 +1,7 @@
-//! Validates the spec of a stack, and admits its services as single ones are admitted.
+//! Validates the spec of a stack, and turns it into a request for the planner.
+//!
+//! Each service passes the same admission as one that is created alone. Each image is resolved once for a deployment,
+//! so all services with the same tag get the same digest. Nothing is proposed here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,9 +37,12 @@ use tonic::Status;
 
 use super::StacksApi;
 use crate::{
-    api::common::{
-        admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
-        changes::{self, Remarks},
+    api::{
+        common::{
+            admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
+            changes::{self, Remarks},
+        },
+        files, routes,
     },
     platform::preflight::Preflight,
     status,
@@ -59,8 +65,8 @@ pub(super) fn invalid(problem: &str) -> Status {
     Status::invalid_argument(format!("nothing was changed: {problem}"))
 }
 
-/// Adds the object to an error about it.
-pub(super) fn about(object: &str, error: &Status) -> Status {
+/// Adds the name of the object to an error about it.
+pub(super) fn error_about(object: &str, error: &Status) -> Status {
     Status::new(
         error.code(),
         format!("nothing was changed: {object}: {}", error.message()),
@@ -90,7 +96,7 @@ impl StacksApi {
         is_dry_run: bool,
         remarks: &mut Remarks,
     ) -> Result<DeployRequest, Status> {
-        // Swarm has the ports of a held stack, which would be the first error otherwise.
+        // This check comes first. Swarm still has the ports of a held stack, so the error would otherwise name them.
         let checked = self.handle.replica.read(|state| check_stack(state, stack));
         checked.map_err(|denials| changes::denied(true, &denials))?;
         let resolve = match spec.resolve_images() {
@@ -121,12 +127,14 @@ impl StacksApi {
             validate::network_spec(&network).map_err(|error| status::malformed(&error))?;
             request.networks.push(network);
         }
-        let is_project = services.iter().any(|(one, _)| one.spec.is_of_project());
+        let is_project = services
+            .iter()
+            .any(|(service, _)| service.spec.is_of_project());
         for file in spec.files {
-            if let (Some(named), Some(content)) = (&file.spec, &file.content) {
-                super::super::routes::check_content(
+            if let (Some(file_spec), Some(content)) = (&file.spec, &file.content) {
+                routes::check_content(
                     services.iter().map(|(service, _)| &service.spec),
-                    (super::super::files::kind(named.kind)?, &named.name),
+                    (files::kind(file_spec.kind)?, &file_spec.name),
                     &content.bytes,
                 )?;
             }
@@ -143,7 +151,7 @@ impl StacksApi {
         })?;
         let preflight = SharedResolutions {
             host: Arc::clone(&self.handle.config.preflight),
-            known: Mutex::default(),
+            attempts_by_image: Mutex::default(),
         };
         let admissions: Vec<_> = services
             .into_iter()
@@ -160,17 +168,18 @@ impl StacksApi {
             .try_collect()
             .await?;
         let mut reported = BTreeSet::new();
-        for (service, of_service) in admitted {
+        for (service, service_warnings) in admitted {
             request.services.push(service);
-            remarks.warnings.extend(
-                of_service
-                    .into_iter()
-                    .filter(|warning| reported.insert(warning.clone())),
-            );
+            for warning in service_warnings {
+                if reported.insert(warning.clone()) {
+                    remarks.warnings.push(warning);
+                }
+            }
         }
         Ok(request)
     }
 
+    /// Admits one service of the stack. Returns it with its final spec, and its warnings.
     async fn admit_service(
         &self,
         mut service: ReleaseService,
@@ -180,13 +189,15 @@ impl StacksApi {
         is_dry_run: bool,
     ) -> Result<(ReleaseService, Vec<String>), Status> {
         let name = service.spec.name.clone();
-        let built = options.built.filter(|_| is_dry_run);
-        let resolve = if options.resolves_image {
+        let built = if is_dry_run { options.built } else { None };
+        // An image that is not pushed yet cannot be resolved.
+        let resolve = if built.is_some() {
+            ResolvePolicy::Never
+        } else if options.resolves_image {
             ResolvePolicy::Always
         } else {
             resolve
         };
-        let resolve = built.as_ref().map_or(resolve, |_| ResolvePolicy::Never);
         let current = self
             .handle
             .replica
@@ -203,30 +214,33 @@ impl StacksApi {
                 service.keeps_scale = false;
             }
         }
-        if let (Some(mode @ Mode::Replicated { .. }), Mode::Replicated { .. }, true) = (
-            current.as_ref().map(|one| one.spec.mode),
-            service.spec.mode,
-            service.keeps_scale,
-        ) {
-            service.spec.mode = mode;
+        if service.keeps_scale
+            && let Some(current) = &current
+            && matches!(current.spec.mode, Mode::Replicated { .. })
+            && matches!(service.spec.mode, Mode::Replicated { .. })
+        {
+            service.spec.mode = current.spec.mode;
         }
         let before = current.as_ref().map(|current| &current.spec);
         let (resolve, kept, warnings) = self.handle.replica.read(|state| {
+            let mut warnings = Vec::new();
             // Swarm ignores these keys. Compose follows them, so a project is rejected.
-            let dropped = (!options.is_project)
-                .then(|| privileges::drop_forbidden(state, before, &mut service.spec))
-                .flatten()
-                .map(|why| format!("some keys of service {name} have no effect, because {why}"));
+            if !options.is_project
+                && let Some(why) = privileges::drop_forbidden(state, before, &mut service.spec)
+            {
+                warnings.push(format!(
+                    "some keys of service {name} have no effect, because {why}"
+                ));
+            }
             let (resolve, kept) = for_pushed_image(state, before, &service.spec, resolve);
             let (kept, warning) = kept.unzip();
-            (
-                resolve,
-                kept,
-                dropped.into_iter().chain(warning).collect::<Vec<_>>(),
-            )
+            warnings.extend(warning);
+            (resolve, kept, warnings)
         });
         let platforms = &mut service.spec.task.placement.platforms;
-        if let Some(built) = built.as_ref().filter(|_| platforms.is_empty()) {
+        if let Some(built) = &built
+            && platforms.is_empty()
+        {
             platforms.clone_from(&built.platforms);
         }
         let candidate = Candidate {
@@ -245,7 +259,7 @@ impl StacksApi {
             }),
         };
         let admitted = self.services.admit(candidate).await;
-        let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
+        let admitted = admitted.map_err(|error| error_about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
         if let Some(built) = built {
             service.spec.task.container.pin = Some(built.pin);
@@ -275,8 +289,11 @@ fn check_command(
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
-/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out: the result then
-/// has the task whose image the service takes, and a warning.
+/// Decides how to resolve an image that was pushed to the cluster. A new build keeps its name, so the name is
+/// resolved again.
+///
+/// The exception is a build whose deployment was rolled back, which is not deployed again. The result then has the
+/// task spec whose image the service takes instead, and a warning.
 fn for_pushed_image(
     state: &State,
     before: Option<&ServiceSpec>,
@@ -288,12 +305,12 @@ fn for_pushed_image(
         return (resolve, None);
     }
     let before = before.filter(|before| before.task.container.image == *image);
-    let found = match before {
+    let rolled_back_push = match before {
         Some(before) => images::rolled_back(state, before).zip(Some(before)),
         None => images::rolled_back_in(state, stack::owner(&spec.labels).unwrap_or_default())
             .find(|(_, other)| other.task.container.image == *image),
     };
-    let Some((pushed, kept)) = found else {
+    let Some((pushed, kept)) = rolled_back_push else {
         return (ResolvePolicy::Always, None);
     };
     let warning = format!(
@@ -308,9 +325,12 @@ fn for_pushed_image(
 /// Returns what the image's name would stand for after a push of these variants.
 fn built_image(variants: Vec<v1::ImageVariant>) -> Option<Resolution> {
     let mut variants: Vec<_> = variants.into_iter().map(ImageVariant::from).collect();
-    variants.sort_by(|one, other| one.platform.cmp(&other.platform));
+    variants.sort_by(|left, right| left.platform.cmp(&right.platform));
     (!variants.is_empty()).then(|| Resolution {
-        platforms: variants.iter().map(|one| one.platform.clone()).collect(),
+        platforms: variants
+            .iter()
+            .map(|variant| variant.platform.clone())
+            .collect(),
         ..pin::ImagePin::Cluster(crate::leader::images::digest(&variants)).into()
     })
 }
@@ -337,14 +357,15 @@ fn read_services(
             "the stack has {count} services, and {SERVICES_MAX} are allowed; split it"
         )));
     }
-    let mut read = Vec::new();
+    let mut parsed = Vec::new();
     for mut service in services {
         let mut object = "a service".to_owned();
         if let Some(spec) = &mut service.spec {
             spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
             object = format!("service {}", spec.name.escape_debug());
         }
-        let spec = admission::read_spec(service.spec).map_err(|error| about(&object, &error))?;
+        let spec =
+            admission::read_spec(service.spec).map_err(|error| error_about(&object, &error))?;
         let released = ReleaseService {
             spec,
             only_started: service.only_started,
@@ -364,17 +385,17 @@ fn read_services(
                 rollback_order: service.lacks_rollback_order,
             },
         };
-        read.push((released, options));
+        parsed.push((released, options));
     }
     let names = check_unique(
         "service",
-        read.iter().map(|(one, _)| one.spec.name.as_str()),
+        parsed.iter().map(|(service, _)| service.spec.name.as_str()),
     )?;
-    for (service, _) in &read {
+    for (service, _) in &parsed {
         if let Some(missing) = service
             .depends_on
             .iter()
-            .find(|on| !names.contains(on.as_str()))
+            .find(|dependency| !names.contains(dependency.as_str()))
         {
             return Err(invalid(&format!(
                 "service {} depends on {}, which the stack lacks; add it, or remove the dependency",
@@ -383,7 +404,7 @@ fn read_services(
             )));
         }
     }
-    Ok(read)
+    Ok(parsed)
 }
 
 type ResolutionCell = Arc<OnceCell<Result<Resolution, ResolveError>>>;
@@ -394,7 +415,7 @@ type Attempts = Vec<(Option<RegistryCredentials>, ResolutionCell)>;
 #[derive(Debug)]
 struct SharedResolutions {
     host: Arc<dyn Preflight>,
-    known: Mutex<BTreeMap<String, Attempts>>,
+    attempts_by_image: Mutex<BTreeMap<String, Attempts>>,
 }
 
 #[async_trait]
@@ -405,11 +426,11 @@ impl Preflight for SharedResolutions {
         credentials: Option<&RegistryCredentials>,
     ) -> Result<Resolution, ResolveError> {
         let cell = {
-            let mut known = self.known.lock().await;
-            let attempts = known.entry(image.to_owned()).or_default();
+            let mut attempts_by_image = self.attempts_by_image.lock().await;
+            let attempts = attempts_by_image.entry(image.to_owned()).or_default();
             let earlier = attempts
                 .iter()
-                .find(|(with, _)| with.as_ref() == credentials);
+                .find(|(tried, _)| tried.as_ref() == credentials);
             earlier
                 .map(|(_, cell)| Arc::clone(cell))
                 .unwrap_or_else(|| {

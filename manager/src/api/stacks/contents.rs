@@ -1,7 +1,8 @@
 //! Chooses the revision of each secret and config of a deployment, and encrypts new content.
 //!
-//! A secret has two sources, its file and `secret update`. The file that was deployed before a rotation does not undo
-//! it, and any other content needs consent to replace it.
+//! A secret gets its content from two sources: its file in the stack, and `muster secret update`. After such an
+//! update, deploying a file with an earlier content keeps the updated content. Deploying any other content needs the
+//! user's consent.
 
 use muster_core::stacks::release::{DeployRequest, next_pin};
 use muster_proto::v1;
@@ -17,7 +18,7 @@ use tonic::Status;
 
 use super::{
     StacksApi,
-    admission::{about, invalid},
+    admission::{error_about, invalid},
 };
 use crate::{
     api::{common::changes::Remarks, files},
@@ -25,6 +26,7 @@ use crate::{
 };
 
 impl StacksApi {
+    /// Adds one secret or config to the request, with the revision that the services of the stack will mount.
     pub(super) fn admit_file(
         &self,
         file: v1::StackFile,
@@ -44,9 +46,11 @@ impl StacksApi {
             .insert(STACK_LABEL.to_owned(), request.stack.clone());
         let object = format!("{} {}", spec.kind, spec.name);
         // Docker Compose mounts an empty file, as for a password that is not in use.
-        let checked = file.content.as_ref();
-        let checked = checked.filter(|content| !(is_project && content.bytes.is_empty()));
-        files::checked(&spec, checked).map_err(|error| about(&object, &error))?;
+        let content_to_check = file
+            .content
+            .as_ref()
+            .filter(|content| !(is_project && content.bytes.is_empty()));
+        files::checked(&spec, content_to_check).map_err(|error| error_about(&object, &error))?;
         if request
             .files
             .iter()
@@ -56,10 +60,10 @@ impl StacksApi {
                 "the stack has {object} twice; rename one"
             )));
         }
-        let fresh = FileId::from_bits(self.handle.platform.random.wide_bits());
-        let (existing, next) = self.handle.replica.read(|state| {
+        let new_id = FileId::from_bits(self.handle.platform.random.wide_bits());
+        let (existing, new_pin) = self.handle.replica.read(|state| {
             let existing = state.file_named(spec.kind, &spec.name).cloned();
-            (existing, next_pin(state, &request.stack, &spec, fresh))
+            (existing, next_pin(state, &request.stack, &spec, new_id))
         });
         if let Some(id) = existing
             .as_ref()
@@ -86,11 +90,12 @@ impl StacksApi {
                 existing.newest_pin()
             }
             (_, Some(content)) => {
-                let sealed = ca::files::seal(&self.handle.config.cluster_key, next, &content.bytes);
+                let sealed =
+                    ca::files::seal(&self.handle.config.cluster_key, new_pin, &content.bytes);
                 request
                     .new_contents
-                    .push((next, sealed.map_err(|error| files::broken(&error))?));
-                next
+                    .push((new_pin, sealed.map_err(|error| files::broken(&error))?));
+                new_pin
             }
         };
         request.files.push(ReleaseFile { spec, pin });
@@ -114,7 +119,7 @@ impl StacksApi {
             return Ok(false);
         }
         let object = format!("secret {}", spec.name);
-        // Consent does not bring it back, because it may have been given for another secret.
+        // Not even consent restores an earlier content, because the user may have given it for another secret.
         if self.has_revision_with(existing, stack, content)? {
             remarks.warnings.push(format!(
                 "{object} keeps the content from `muster secret update`, because its file has an earlier one; update \
@@ -133,6 +138,7 @@ impl StacksApi {
         Ok(false)
     }
 
+    /// Returns whether a revision of the file has this content, including those that only the stack's history keeps.
     fn has_revision_with(
         &self,
         file: &StoredFile,
@@ -140,8 +146,13 @@ impl StacksApi {
         content: &[u8],
     ) -> Result<bool, Status> {
         let replica = &self.handle.replica;
-        let of_history = replica.read(|state| state.stack(stack)?.contents.get(&file.id).cloned());
-        for (revision, sealed) in file.revisions.iter().chain(of_history.iter().flatten()) {
+        let earlier_contents =
+            replica.read(|state| state.stack(stack)?.contents.get(&file.id).cloned());
+        for (revision, sealed) in file
+            .revisions
+            .iter()
+            .chain(earlier_contents.iter().flatten())
+        {
             let pin = FilePin {
                 file_id: file.id,
                 revision: *revision,

@@ -35,10 +35,12 @@ impl StacksApi {
             volumes,
             sources,
         } = request;
-        let mut missing: BTreeSet<_> = volumes.clone().into_iter().collect();
+        let mut missing: BTreeSet<_> = volumes.iter().cloned().collect();
         self.handle.replica.read(|state| {
-            let known = state.volumes();
-            missing.retain(|name| known.get(name).is_none() && known.copies(name).next().is_none());
+            let volume_table = state.volumes();
+            missing.retain(|name| {
+                volume_table.get(name).is_none() && volume_table.copies(name).next().is_none()
+            });
         });
         let query = FindProject {
             name: stack.clone(),
@@ -47,29 +49,30 @@ impl StacksApi {
             sources,
         };
         let responses = self.handle.query_nodes(&Request::FindProject(query)).await;
-        let mut found = v1::FindProjectResponse {
+        let mut findings = v1::FindProjectResponse {
             volumes: self.handle.replica.read(|state| pinned(state, &stack)),
             ..v1::FindProjectResponse::default()
         };
         for (name, response) in responses {
             match response.map(|response| response.project.unwrap_or_default()) {
-                Err(why) => _ = found.silent_nodes.insert(name, why.into()),
+                Err(why) => _ = findings.silent_nodes.insert(name, why.into()),
                 Ok(project) if project == v1::ComposeProject::default() => {}
-                Ok(project) => _ = found.nodes.insert(name, project),
+                Ok(project) => _ = findings.nodes.insert(name, project),
             }
         }
-        for name in found.nodes.values().flat_map(|project| &project.volumes) {
+        for name in findings.nodes.values().flat_map(|project| &project.volumes) {
             missing.remove(name);
         }
-        found.missing_volumes.extend(missing);
-        found
+        findings.missing_volumes.extend(missing);
+        findings
     }
 }
 
-/// A volume that was imported or restored before the first deployment has only the stack's name in its own.
+/// Returns the pinned volumes of the stack. A volume that was imported or restored before the first deployment has no
+/// label yet, so it is recognized by the prefix of its name.
 fn pinned(state: &State, stack: &str) -> Vec<PinnedVolume> {
     let prefix = format!("{stack}_");
-    let is_own = |volume: &&Volume| {
+    let belongs_to_stack = |volume: &&Volume| {
         owner(&volume.labels).map_or(volume.name.starts_with(&prefix), |owner| owner == stack)
     };
     let show = |volume: &Volume| PinnedVolume {
@@ -80,5 +83,10 @@ fn pinned(state: &State, stack: &str) -> Vec<PinnedVolume> {
             .unwrap_or_default(),
         labels: volume.labels.clone(),
     };
-    state.volumes().pinned().filter(is_own).map(show).collect()
+    state
+        .volumes()
+        .pinned()
+        .filter(belongs_to_stack)
+        .map(show)
+        .collect()
 }

@@ -1,4 +1,4 @@
-//! Plans, revisions and steps of stacks as messages.
+//! Converts the plans, revisions and steps of stacks to the messages that clients receive. It only reads the state.
 
 use muster_core::{
     admission::change::{ObjectKind, Operation, PlannedChange},
@@ -30,7 +30,7 @@ use crate::api::common::changes::data_warnings;
 pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
     let objects = plan.change.objects.iter();
     v1::StackPlan {
-        changes: objects.map(|one| change(state, one)).collect(),
+        changes: objects.map(|object| change(state, object)).collect(),
         tasks: Some((&plan.tasks).into()),
         notes: plan.notes.iter().map(ToString::to_string).collect(),
         warnings: data_warnings(state, &plan.data_effects)
@@ -89,26 +89,34 @@ pub(super) fn stack(state: &State, stack: &Stack, revisions: usize) -> v1::Stack
         .revisions
         .iter()
         .skip(stack.revisions.len().saturating_sub(revisions));
-    let with_images = |one: &StackRevision| {
-        let services = one.release.services.iter();
-        let images = services
-            .map(|(name, service)| (name.clone(), service.spec.task.container.image.clone()));
-        let digests = one.release.services.iter().filter_map(|(name, service)| {
+    v1::Stack {
+        name: stack.name.clone(),
+        revisions: shown
+            .map(|stored| revision_with_images(state, stored))
+            .collect(),
+    }
+}
+
+/// Converts a revision, and adds the image and the digest of each of its services.
+fn revision_with_images(state: &State, stored: &StackRevision) -> v1::StackRevision {
+    let services = stored.release.services.iter();
+    let images =
+        services.map(|(name, service)| (name.clone(), service.spec.task.container.image.clone()));
+    let digests = stored
+        .release
+        .services
+        .iter()
+        .filter_map(|(name, service)| {
             let digest = v1::ImageDigest {
                 digest: pin::digest_of(&service.spec.task.container)?,
                 pushed_at: pushed_at(state, &service.spec),
             };
             Some((name.clone(), digest))
         });
-        v1::StackRevision {
-            digests: digests.collect(),
-            images: images.collect(),
-            ..revision(one)
-        }
-    };
-    v1::Stack {
-        name: stack.name.clone(),
-        revisions: shown.map(with_images).collect(),
+    v1::StackRevision {
+        digests: digests.collect(),
+        images: images.collect(),
+        ..revision(stored)
     }
 }
 
@@ -162,6 +170,7 @@ fn failure(failure: &StepFailure) -> v1::StackFailure {
     }
 }
 
+/// Returns the progress of one revision. Only the latest revision of a stack has steps.
 pub(super) fn progress(
     state: &State,
     down: &Down,
@@ -175,11 +184,11 @@ pub(super) fn progress(
         revision: stack.and_then(|stack| stack.revision(number)).map(revision),
         steps: deployment
             .iter()
-            .flat_map(|one| &one.steps)
-            .map(|one| step(state, down, one))
+            .flat_map(|deployment| &deployment.steps)
+            .map(|stored| step(state, down, stored))
             .collect(),
         skipped_jobs: deployment
-            .map(|one| one.skipped_jobs.clone())
+            .map(|deployment| deployment.skipped_jobs.clone())
             .unwrap_or_default(),
     }
 }
@@ -218,35 +227,38 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
         ..v1::StackStep::default()
     };
     let has_begun = action != Action::Remove && step_state != WireState::Pending;
-    if let Some(service) = state.service_named(&step.name).filter(|_| has_begun) {
+    if has_begun && let Some(service) = state.service_named(&step.name) {
         let summary = progress::summary(state, service, down);
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let is_notable = |rollout: &&Rollout| {
-            rollout.hold == Some(PauseReason::Canary)
-                || rollout.hook.is_some() && step_state == WireState::Running
-                || rollout.analysis.is_some() && step_state == WireState::Running
-                || rollout.state.is_rollback()
-                    && !rollout.failures.is_empty()
-                    && step_state == WireState::Running
-        };
+        let is_running = step_state == WireState::Running;
         shown.slots = count(summary.slots);
         shown.ready = count(summary.ready);
         shown.is_job = service.run.is_some();
         shown.complete = count(summary.complete);
         shown.is_scheduled = service.schedule().is_some();
         shown.before_update_id = runs::present_hook(state, service)
-            .filter(|_| action == Action::Change && step_state == WireState::Running)
+            .filter(|_| action == Action::Change && is_running)
             .map(|id| id.to_string())
             .unwrap_or_default();
         shown.obstacle = summary.obstacle.map(obstacle).unwrap_or_default();
         shown.rollout = service
             .rollout
             .as_deref()
-            .filter(is_notable)
-            .map(|one| one.message.clone())
+            .filter(|rollout| is_notable(rollout, is_running))
+            .map(|rollout| rollout.message.clone())
             .unwrap_or_default();
     }
     shown
+}
+
+/// Returns whether a step shows the message of its service's rollout.
+fn is_notable(rollout: &Rollout, is_step_running: bool) -> bool {
+    if rollout.hold == Some(PauseReason::Canary) {
+        return true;
+    }
+    let rolls_back_after_failure = rollout.state.is_rollback() && !rollout.failures.is_empty();
+    is_step_running
+        && (rollout.hook.is_some() || rollout.analysis.is_some() || rolls_back_after_failure)
 }
 
 fn obstacle(task: &Task) -> String {

@@ -156,7 +156,7 @@ impl VolumesApi {
         self.handle
             .propose(context.first(), Command::Volumes(command))
             .await?;
-        // A node reports the marker that it keeps at a path only if a survey names that path.
+        // A node reports the marker at a path only while the cluster looks for that path, so its report changes now.
         if is_on_host {
             self.refresh(name).await?;
         }

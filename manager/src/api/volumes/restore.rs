@@ -55,7 +55,7 @@ impl VolumesApi {
         let listing = Listing {
             store: &store.name,
             volumes: &group,
-            found: &repository,
+            status: &repository,
         };
         let choose_backup = |state: &State| {
             choose(
@@ -149,7 +149,7 @@ fn choose<'a>(
     is_grouped: bool,
 ) -> Result<(&'a v1::StoredBackup, Vec<String>), Status> {
     let name = &listing.volumes[0];
-    let backups = &listing.found.backups;
+    let backups = &listing.status.backups;
     let (backup, warnings) = if id.is_empty() {
         listing.latest(state, is_in_place)?
     } else {
@@ -166,7 +166,7 @@ fn choose<'a>(
     }
     listing.check_complete(backup)?;
     let is_of_group = |volume: &String| listing.volumes.contains(volume);
-    if let Some(group_backup) = listing.of_group_instead(backup) {
+    if let Some(group_backup) = listing.last_group_backup(backup) {
         return Err(Status::failed_precondition(format!(
             "the latest backup of volume {name} was made alone; restore it with --only, or \
              restore the last one of its group with `--from {}`",

@@ -1,4 +1,7 @@
 //! Chooses the backups that a restore or a verification reads, from what the store has listed.
+//!
+//! Volumes that a task writes together form a group, and their backups of one moment belong together. The first
+//! volume of a listing decides the moment. [`origins`] decides which of its backups counts as the latest.
 
 use muster_core::{
     state::{BackupSubject, OperationKind, OperationSpec, State},
@@ -14,12 +17,12 @@ use tonic::Status;
 /// The backups of a volume, and those of its group.
 pub(crate) struct Listing<'a> {
     pub(crate) store: &'a str,
-    /// `found` is about the first, and its parts about the others.
+    /// `status` describes `volumes[0]`. `status.parts[i]` describes `volumes[i + 1]`.
     pub(crate) volumes: &'a [String],
-    pub(crate) found: &'a v1::VolumeJobStatus,
+    pub(crate) status: &'a v1::VolumeJobStatus,
 }
 
-fn listed(backup: &v1::StoredBackup, is_partial: bool) -> ListedBackup<'_> {
+fn listed_backup(backup: &v1::StoredBackup, is_partial: bool) -> ListedBackup<'_> {
     ListedBackup {
         owner: &backup.owner,
         cluster: &backup.cluster,
@@ -29,14 +32,15 @@ fn listed(backup: &v1::StoredBackup, is_partial: bool) -> ListedBackup<'_> {
     }
 }
 
-pub(crate) fn add_origins(state: &State, volumes: &[String], found: &mut v1::VolumeJobStatus) {
-    let lists = [&mut found.backups]
+/// Marks each listed backup with its origin: this volume, an earlier volume of its name, or another cluster.
+pub(crate) fn add_origins(state: &State, volumes: &[String], status: &mut v1::VolumeJobStatus) {
+    let lists = [&mut status.backups]
         .into_iter()
-        .chain(found.parts.iter_mut().map(|part| &mut part.backups));
+        .chain(status.parts.iter_mut().map(|part| &mut part.backups));
     for (volume, backups) in volumes.iter().zip(lists) {
         for backup in backups {
             backup.set_origin(
-                match origins::origin(state, volume, &listed(backup, false)) {
+                match origins::origin(state, volume, &listed_backup(backup, false)) {
                     Origin::Own => WireOrigin::Own,
                     Origin::EarlierVolume => WireOrigin::EarlierVolume,
                     Origin::RestoredCluster => WireOrigin::RestoredCluster,
@@ -60,20 +64,20 @@ impl<'a> Listing<'a> {
             Option<&'a v1::StoredBackup>,
         ),
     > {
-        let others = self.volumes.iter().skip(1).zip(&self.found.parts);
+        let others = self.volumes.iter().skip(1).zip(&self.status.parts);
         others.map(|(name, part)| {
-            let is_same = |one: &&v1::StoredBackup| {
-                backup.others.contains(name) && one.moment == backup.moment
+            let is_same = |candidate: &&v1::StoredBackup| {
+                backup.others.contains(name) && candidate.moment == backup.moment
             };
             (name, part, part.backups.iter().find(is_same))
         })
     }
 
-    /// Returns a volume that was backed up together with this backup, and lacks its own.
-    pub(crate) fn lacking(&self, backup: &v1::StoredBackup) -> Option<&'a String> {
+    /// Returns a volume that was backed up together with this backup, but whose backup the store lacks.
+    pub(crate) fn missing_companion(&self, backup: &v1::StoredBackup) -> Option<&'a String> {
         let mut companions = self.companions(backup);
-        companions.find_map(|(name, _, own)| {
-            (own.is_none() && backup.others.contains(name)).then_some(name)
+        companions.find_map(|(name, _, companion_backup)| {
+            (companion_backup.is_none() && backup.others.contains(name)).then_some(name)
         })
     }
 
@@ -84,22 +88,27 @@ impl<'a> Listing<'a> {
         is_in_place: bool,
     ) -> Result<(&'a v1::StoredBackup, Vec<String>), Status> {
         let volume = &self.volumes[0];
-        let found = self.found;
+        let status = self.status;
         // A dump cannot take the place of the files. Beside regular dumps, a backup of files is probably outdated.
         let policy = backups::policies(state).remove(&BackupSubject::Volume(volume.clone()));
         let has_regular_dumps =
             policy.is_some_and(|(policy, _)| matches!(policy.method, BackupMethod::Command(_)));
-        let all: Vec<_> = found
+        let candidates: Vec<_> = status
             .backups
             .iter()
-            .map(|one| listed(one, self.lacking(one).is_some()))
+            .map(|candidate| listed_backup(candidate, self.missing_companion(candidate).is_some()))
             .collect();
-        let at = origins::latest(state, volume, &all, is_in_place && !has_regular_dumps)
-            .map_err(|doubt| self.rejection(doubt))?;
-        let backup = &found.backups[at];
+        let index = origins::latest(
+            state,
+            volume,
+            &candidates,
+            is_in_place && !has_regular_dumps,
+        )
+        .map_err(|doubt| self.rejection(doubt))?;
+        let backup = &status.backups[index];
         let mut warnings = Vec::new();
-        let has_shrunk = |(name, _, own): (_, _, Option<&v1::StoredBackup>)| {
-            own?.shrunk_from_bytes.map(|_| name)
+        let has_shrunk = |(name, _, companion): (_, _, Option<&v1::StoredBackup>)| {
+            companion?.shrunk_from_bytes.map(|_| name)
         };
         if let Some(other) = self.companions(backup).find_map(has_shrunk) {
             return Err(Status::failed_precondition(format!(
@@ -108,10 +117,10 @@ impl<'a> Listing<'a> {
             )));
         }
         let made_at = Timestamp::from_millis(backup.created_at);
-        if !found.error.is_empty() {
+        if !status.error.is_empty() {
             warnings.push(format!(
                 "{}, and may be later than the one that is restored",
-                found.error
+                status.error
             ));
         }
         if backup.origin() != WireOrigin::Own {
@@ -120,9 +129,9 @@ impl<'a> Listing<'a> {
                 backup.describe_origin()
             ));
         }
-        let later = &found.backups[at + 1..];
-        if let Some(own) = later.iter().rfind(|later| later.origin == backup.origin) {
-            warnings.push(match self.lacking(own) {
+        let later = &status.backups[index + 1..];
+        if let Some(skipped) = later.iter().rfind(|later| later.origin == backup.origin) {
+            warnings.push(match self.missing_companion(skipped) {
                 Some(other) => format!(
                     "volume {other} lacks its part of the latest backup, so this restores the one \
                      of {made_at}"
@@ -144,26 +153,28 @@ impl<'a> Listing<'a> {
     }
 
     /// Returns the last backup of the whole group, if this one was made alone.
-    pub(crate) fn of_group_instead(
+    pub(crate) fn last_group_backup(
         &self,
         backup: &v1::StoredBackup,
     ) -> Option<&'a v1::StoredBackup> {
-        let mut all = self
-            .found
-            .backups
-            .iter()
-            .filter(|_| backup.others.is_empty());
-        all.rfind(|one| {
-            one.origin == backup.origin
-                && one.others.iter().any(|other| self.volumes.contains(other))
+        if !backup.others.is_empty() {
+            return None;
+        }
+        self.status.backups.iter().rfind(|candidate| {
+            candidate.origin == backup.origin
+                && candidate
+                    .others
+                    .iter()
+                    .any(|other| self.volumes.contains(other))
         })
     }
 
-    /// Like [`Self::latest`], for a volume that has its data.
+    /// Returns the backup that a restore in place would read. Its error for an empty store suits a volume that still
+    /// has its data.
     fn latest_to_verify(&self, state: &State) -> Result<&'a v1::StoredBackup, Status> {
         let store = self.store;
         let volume = &self.volumes[0];
-        if self.found.backups.is_empty() && self.found.error.is_empty() {
+        if self.status.backups.is_empty() && self.status.error.is_empty() {
             return Err(Status::not_found(format!(
                 "store {store} has no backup of volume {volume}, which the service needs; make \
                  one with `muster volume backup {volume}`"
@@ -172,23 +183,25 @@ impl<'a> Listing<'a> {
         Ok(self.latest(state, true)?.0)
     }
 
+    /// Rejects a backup if the store lacks the backup of another volume from the same moment.
     pub(crate) fn check_complete(&self, backup: &v1::StoredBackup) -> Result<(), Status> {
-        self.lacking(backup).map_or(Ok(()), |other| {
-            Err(Status::failed_precondition(format!(
-                "backup {} was made together with one of volume {other}, which the store lacks; \
+        let Some(other) = self.missing_companion(backup) else {
+            return Ok(());
+        };
+        Err(Status::failed_precondition(format!(
+            "backup {} was made together with one of volume {other}, which the store lacks; \
                  choose another, or restore volume {} alone with --only",
-                backup.short_id(),
-                self.volumes[0]
-            )))
-        })
+            backup.short_id(),
+            self.volumes[0]
+        )))
     }
 
     fn rejection(&self, doubt: Doubt) -> Status {
         let store = self.store;
         let volume = &self.volumes[0];
-        let found = self.found;
+        let status = self.status;
         Status::failed_precondition(match doubt {
-            Doubt::NoBackup if found.error.is_empty() => {
+            Doubt::NoBackup if status.error.is_empty() => {
                 return Status::not_found(format!(
                     "store {store} has no backup of volume {volume}; check the name, choose \
                      another store with --store, or let a lost volume start empty with \
@@ -197,26 +210,26 @@ impl<'a> Listing<'a> {
             }
             Doubt::NoBackup => format!(
                 "{}, and there is no other; choose another store with --store",
-                found.error
+                status.error
             ),
             Doubt::Foreign { latest } => format!(
                 "store {store} has no backup of this cluster's volume {volume}; the latest is one \
                  of {}, and `--from {}` restores it",
-                found.backups[latest].describe_origin(),
-                found.backups[latest].short_id()
+                status.backups[latest].describe_origin(),
+                status.backups[latest].short_id()
             ),
             Doubt::Partial { latest } => {
-                let incomplete = self.check_complete(&found.backups[latest]).err();
+                let incomplete = self.check_complete(&status.backups[latest]).err();
                 incomplete
-                    .map(|status| status.message().to_owned())
+                    .map(|error| error.message().to_owned())
                     .unwrap_or_default()
             }
             Doubt::Shrunk { latest, before } => {
-                let latest = &found.backups[latest];
-                let before = before.map(|at| {
+                let latest = &status.backups[latest];
+                let before = before.map(|index| {
                     format!(
                         ", or the last full one with `--from {}`",
-                        found.backups[at].short_id()
+                        status.backups[index].short_id()
                     )
                 });
                 format!(
@@ -236,33 +249,33 @@ impl<'a> Listing<'a> {
 pub(super) fn for_verification(
     state: &State,
     spec: &OperationSpec,
-    found: &mut v1::VolumeJobStatus,
+    status: &mut v1::VolumeJobStatus,
 ) -> Result<(), Status> {
     let OperationKind::Verification { store, command, .. } = &spec.kind else {
         return Ok(());
     };
     let volumes = &spec.volumes;
-    add_origins(state, volumes, found);
+    add_origins(state, volumes, status);
     let listing = Listing {
         store,
         volumes,
-        found,
+        status,
     };
     let first = listing.latest_to_verify(state)?;
     let record = state
         .operations()
         .record(&BackupSubject::Verification(volumes[0].clone()));
-    let newest = found
+    let newest = status
         .backups
         .iter()
-        .rfind(|one| one.origin() == WireOrigin::Own);
-    let doubt = match newest {
-        _ if !found.error.is_empty() => Some(format!(
+        .rfind(|candidate| candidate.origin() == WireOrigin::Own);
+    let objection = match newest {
+        _ if !status.error.is_empty() => Some(format!(
             "{}, and may be the latest; replace or delete that file",
-            found.error
+            status.error
         )),
         None => Some("the volume has no backup of its own; make one first".to_owned()),
-        Some(newest) if listing.lacking(newest).is_some() => {
+        Some(newest) if listing.missing_companion(newest).is_some() => {
             Some("its latest backup is incomplete; make another first".to_owned())
         }
         Some(_) if first.is_dump && command.is_empty() => Some(
@@ -282,29 +295,33 @@ pub(super) fn for_verification(
         }
         Some(_)
             if first.method != BackupMethod::Live.name()
-                && listing.of_group_instead(first).is_some() =>
+                && listing.last_group_backup(first).is_some() =>
         {
             Some("its latest backup was made alone; make one of its whole group first".to_owned())
         }
         Some(_) => None,
     };
-    doubt.map_or(Ok(()), |doubt| Err(Status::failed_precondition(doubt)))?;
-    let others = listing.companions(first).map(|(name, found, own)| {
-        let alone = Listing {
-            store,
-            volumes: std::slice::from_ref(name),
-            found,
-        };
-        own.map_or_else(
-            || alone.latest_to_verify(state).cloned(),
-            |own| Ok(own.clone()),
-        )
-    });
+    if let Some(objection) = objection {
+        return Err(Status::failed_precondition(objection));
+    }
+    let others = listing
+        .companions(first)
+        .map(|(name, status, companion_backup)| {
+            let alone = Listing {
+                store,
+                volumes: std::slice::from_ref(name),
+                status,
+            };
+            companion_backup.map_or_else(
+                || alone.latest_to_verify(state).cloned(),
+                |companion_backup| Ok(companion_backup.clone()),
+            )
+        });
     let first = first.clone();
     let others = others.collect::<Result<Vec<_>, Status>>()?;
-    found.backups = vec![first];
-    found.error = String::new();
-    for (part, backup) in found.parts.iter_mut().zip(others) {
+    status.backups = vec![first];
+    status.error = String::new();
+    for (part, backup) in status.parts.iter_mut().zip(others) {
         part.backups = vec![backup];
     }
     Ok(())

@@ -45,7 +45,8 @@ struct SourceNode {
 }
 
 impl EngineImageCopier<'_> {
-    /// Returns what to say about the first image of a service that the backup will lack.
+    /// Copies the images. Returns an error message about the first image that a service uses and the backup will
+    /// lack.
     pub(super) async fn copy_all(&self) -> Option<String> {
         let deadline = Instant::now() + COPIES_MAX;
         let mut failure = None;
@@ -53,8 +54,8 @@ impl EngineImageCopier<'_> {
         images.sort_by_key(|image| !image.is_required);
         for image in images {
             let copied = timeout_at(deadline, self.copy(&image)).await;
-            if let Err(why) =
-                copied.unwrap_or_else(|_| Err("no node has copied it in time".to_owned()))
+            let copied = copied.unwrap_or_else(|_| Err("no node has copied it in time".to_owned()));
+            if let Err(why) = copied
                 && image.is_current
             {
                 failure.get_or_insert(format!(
@@ -110,14 +111,14 @@ impl EngineImageCopier<'_> {
             let Err(error) = copied else { return Ok(()) };
             failure.get_or_insert(error);
         }
-        let absence = || {
-            image
-                .is_required
-                .then(|| "no node that is up has it".to_owned())
-        };
-        failure.or_else(absence).map_or(Ok(()), Err)
+        match failure {
+            Some(error) => Err(error),
+            None if image.is_required => Err("no node that is up has it".to_owned()),
+            None => Ok(()),
+        }
     }
 
+    /// Checks the copy that a node has made, and adds it to the cluster's images.
     async fn record(
         &self,
         image: &EngineImage,
@@ -125,7 +126,7 @@ impl EngineImageCopier<'_> {
         copy: v1::EngineImageCopy,
     ) -> Result<(), String> {
         let mut variants: Vec<_> = copy.variants.into_iter().map(ImageVariant::from).collect();
-        variants.sort_by(|one, other| one.platform.cmp(&other.platform));
+        variants.sort_by(|left, right| left.platform.cmp(&right.platform));
         let copy = ClusterImage {
             name: image.name_of_copy(),
             digest: digest(&variants),

@@ -1,5 +1,7 @@
-//! Reads the size of a volume's last backup before a rotation of the keys. The first backup in a new repository has no
-//! other to show that the volume has shrunk.
+//! Reads the size of a volume's last backup from before a rotation of the keys.
+//!
+//! A backup is compared with the one before it to detect that the volume has shrunk. The first backup in a new
+//! repository has no such predecessor, so the leader supplies the size from the former repository.
 
 use std::sync::Arc;
 
@@ -12,20 +14,21 @@ use crate::{
     platform::preflight::Preflight,
 };
 
-/// Returns one size for each volume, or none. A former repository that cannot be read must not fail the backup.
+/// Returns the sizes in the order of the volumes. An unknown size is zero, or is left out at the end of the list. A
+/// former repository that cannot be read does not fail the backup.
 pub(super) fn read(
     state: &State,
     cluster_key: &ClusterKey,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     host: Arc<dyn Preflight>,
 ) -> impl Future<Output = Vec<u64>> + use<> {
     let operations = state.operations();
-    let parts = row
+    let parts = operation
         .spec
         .volumes
         .iter()
-        .zip(&row.markers)
-        .zip(row.spec.backup_parts());
+        .zip(&operation.markers)
+        .zip(operation.spec.backup_parts());
     let queries: Vec<_> = parts
         .map(|((name, marker), part)| {
             let (_, last) = operations
@@ -52,15 +55,15 @@ pub(super) fn read(
         .collect();
     async move {
         let mut sizes = Vec::new();
-        for (at, query) in queries.into_iter().enumerate() {
+        for (index, query) in queries.into_iter().enumerate() {
             let Some((job, owner, is_dump)) = query else {
                 continue;
             };
             let listed = host.access_store(job, Vec::new()).await.backups;
             let last = listed
                 .iter()
-                .rfind(|one| one.owner == owner && one.is_dump == is_dump);
-            sizes.resize(at, 0);
+                .rfind(|backup| backup.owner == owner && backup.is_dump == is_dump);
+            sizes.resize(index, 0);
             sizes.extend(last.map(|last| last.shrunk_from_bytes.unwrap_or(last.size_bytes)));
         }
         sizes

@@ -1,4 +1,7 @@
-//! Converts operations to the jobs of their hosts, and the statuses of jobs to reports.
+//! Converts an operation to the job of each of its hosts, and the status of a job to a report for the core.
+//!
+//! A node never receives the password of a store, only the key of the repository that it works on. Error messages
+//! from nodes are cut short and cleared of control characters before they enter the log.
 
 use muster_core::{
     assign,
@@ -48,17 +51,17 @@ pub(crate) fn wire_step(step: OperationStep) -> Step {
 }
 
 /// Returns what all jobs of the operation have in common.
-pub(super) fn bare(state: &State, row: &VolumeOperation) -> v1::VolumeJob {
+pub(super) fn common_fields(state: &State, operation: &VolumeOperation) -> v1::VolumeJob {
     let mut job = v1::VolumeJob {
-        id: row.spec.id.to_string(),
-        step: wire_step(row.step).into(),
-        volumes: row.spec.volumes.clone(),
-        bytes_per_second: row.spec.bytes_per_second,
+        id: operation.spec.id.to_string(),
+        step: wire_step(operation.step).into(),
+        volumes: operation.spec.volumes.clone(),
+        bytes_per_second: operation.spec.bytes_per_second,
         ..v1::VolumeJob::default()
     };
-    if row.spec.is_verification() {
+    if operation.spec.is_verification() {
         job.set_action(Action::Verify);
-        job.volumes = verification::scratch_names(&row.spec);
+        job.volumes = verification::scratch_names(&operation.spec);
     }
     let storage = |name: &String| {
         Some((
@@ -70,46 +73,48 @@ pub(super) fn bare(state: &State, row: &VolumeOperation) -> v1::VolumeJob {
     job
 }
 
-/// Returns `None` if the host has nothing to do yet.
-pub(super) fn of(
+/// Returns the job that the host has in the current step of the operation, or `None` if it has nothing to do yet.
+pub(super) fn for_host(
     state: &State,
     cluster_key: &ClusterKey,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     host: JobHost,
 ) -> Result<Option<v1::VolumeJob>, String> {
-    let mut job = bare(state, row);
-    let name = row.spec.volumes.first().map(String::as_str);
+    let mut job = common_fields(state, operation);
+    let name = operation.spec.volumes.first().map(String::as_str);
     // Only the target of a move has a part in the first step.
-    if row.step == OperationStep::Prepare && host.is_some() && host != row.spec.target() {
+    if operation.step == OperationStep::Prepare && host.is_some() && host != operation.spec.target()
+    {
         return Ok(None);
     }
-    let is_reader = host.is_some() && host == row.reader();
+    let is_reader = host.is_some() && host == operation.reader();
     if is_reader {
-        let rows = row
+        let stored_volumes = operation
             .spec
             .volumes
             .iter()
             .filter_map(|name| state.volumes().get(name));
-        job.claims = rows
+        job.claims = stored_volumes
             .filter(|volume| volume.node == host)
             .map(|volume| (&volume.claim()).into())
             .collect();
     }
-    add_parts(&mut job, state, cluster_key, row, host)?;
-    match &row.spec.kind {
+    add_parts(&mut job, state, cluster_key, operation, host)?;
+    match &operation.spec.kind {
         OperationKind::Move { to, .. } => {
             let (action, peer) = if is_reader {
                 (Action::Send, Some(*to))
             } else {
-                (Action::Receive, row.source)
+                (Action::Receive, operation.source)
             };
             job.set_action(action);
             if let Some(peer) = peer.and_then(|peer| state.node(peer)) {
                 job.peer_id = peer.id.to_string();
                 job.peer_address = peer.address.clone();
             }
-            if let (OperationStep::Prepare, Some(cluster), Some(name)) =
-                (row.step, state.cluster(), name)
+            if operation.step == OperationStep::Prepare
+                && let Some(cluster) = state.cluster()
+                && let Some(name) = name
             {
                 let mut tasks = VolumeGroup::of(state, name).tasks(state);
                 tasks.dedup_by_key(|task| task.service_id);
@@ -124,7 +129,7 @@ pub(super) fn of(
         OperationKind::Verification { command, .. } => {
             job.command.clone_from(command);
             job.task_ids
-                .extend(verification::task(state, row).map(|task| task.id.to_string()));
+                .extend(verification::task(state, operation).map(|task| task.id.to_string()));
         }
         OperationKind::Backup { policy, reason, .. } => {
             let mut service = None;
@@ -141,38 +146,41 @@ pub(super) fn of(
                 }
             }
             job.needs_permission = is_reader;
-            add_policy(&mut job, state, row, policy, service);
+            add_policy(&mut job, state, operation, policy, service);
         }
     }
     Ok(Some(job))
 }
 
-/// Adds what differs between the volumes of an operation with a store. The first one's part is the job itself.
+/// Adds the repository and the other values that differ between the volumes of an operation with a store. The job
+/// itself holds those of the first volume, and `job.parts[i]` those of volume `i + 1`.
 fn add_parts(
     job: &mut v1::VolumeJob,
     state: &State,
     cluster_key: &ClusterKey,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     host: JobHost,
 ) -> Result<(), String> {
-    let Some(store) = row.spec.store() else {
+    let Some(store) = operation.spec.store() else {
         return Ok(());
     };
-    let found = state.operations().stores.get(store);
-    let store = found.ok_or_else(|| OperationError::NoStore(store.to_owned()).to_string())?;
+    let stored = state.operations().stores.get(store);
+    let store = stored.ok_or_else(|| OperationError::NoStore(store.to_owned()).to_string())?;
     let cluster = state
         .cluster()
         .map(|cluster| cluster.id.to_string())
         .unwrap_or_default();
-    let repositories = row.repositories();
-    let backup_parts = row.spec.backup_parts();
-    let mut parts = vec![v1::VolumeJob::default(); row.spec.volumes.len().saturating_sub(1)];
-    for (at, part) in [&mut *job].into_iter().chain(&mut parts).enumerate() {
-        let name = match &row.spec.kind {
-            OperationKind::Restore { of, .. } if at == 0 => Some(of),
-            _ => row.spec.volumes.get(at),
+    let repositories = operation.repositories();
+    let backup_parts = operation.spec.backup_parts();
+    let mut parts = vec![v1::VolumeJob::default(); operation.spec.volumes.len().saturating_sub(1)];
+    for (index, part) in [&mut *job].into_iter().chain(&mut parts).enumerate() {
+        let name = match &operation.spec.kind {
+            OperationKind::Restore { of, .. } if index == 0 => Some(of),
+            _ => operation.spec.volumes.get(index),
         };
-        let key = repositories.get(at).and_then(|access| access.key.as_ref());
+        let key = repositories
+            .get(index)
+            .and_then(|access| access.key.as_ref());
         // Without a key, the job would get the password.
         if host.is_some() && key.is_none() {
             return Err("the repository has no key; try again".to_owned());
@@ -188,11 +196,11 @@ fn add_parts(
             policy,
             maintenance,
             ..
-        }) = backup_parts.get(at)
+        }) = backup_parts.get(index)
         else {
             part.backup_id.extend(
                 repositories
-                    .get(at)
+                    .get(index)
                     .and_then(|access| Some(access.backup.as_ref()?.id.as_str())),
             );
             continue;
@@ -205,17 +213,17 @@ fn add_parts(
             }),
             Maintenance::All => Some(v1::RepositoryPart { index: 0, count: 1 }),
         };
-        let id = row
+        let id = operation
             .markers
-            .get(at)
+            .get(index)
             .copied()
             .flatten()
             .map(|marker| marker.id.to_string());
         part.owner = origins::owner(state, &store.name, id.as_ref().unwrap_or(&cluster));
-        part.expected_bytes = row
+        part.expected_bytes = operation
             .output
             .expected_bytes
-            .get(at)
+            .get(index)
             .copied()
             .unwrap_or_default();
         part.keep.clone_from(&policy.keep.0);
@@ -225,7 +233,7 @@ fn add_parts(
             .clone_into(&mut part.time_zone);
         part.keeps_scheduled = (schedule.is_some() || policy.is_default)
             && matches!(
-                &row.spec.kind,
+                &operation.spec.kind,
                 OperationKind::Backup { reason: Some(BackupReason::Demand(demand)), .. }
                     if !demand.names_retention
             );
@@ -242,20 +250,22 @@ fn add_parts(
     Ok(())
 }
 
-/// `service` is the one that the request has chosen for the command.
+/// Sets the action of a backup's job, and the tasks that it concerns. `service` is the service that the request has
+/// chosen to run the command.
 fn add_policy(
     job: &mut v1::VolumeJob,
     state: &State,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     policy: &BackupPolicy,
     service: Option<&str>,
 ) {
-    let (Some(node), Some(name)) = (row.source, row.spec.volumes.first()) else {
+    let (Some(node), Some(name)) = (operation.source, operation.spec.volumes.first()) else {
         return job.set_action(Action::BackUpInput);
     };
     let mounts = |task: &Task, wants_writer: bool| {
-        volumes::of_task(state, task)
-            .any(|one| row.spec.has_volume(&one.name) && !(wants_writer && one.mount.read_only))
+        volumes::of_task(state, task).any(|mounted| {
+            operation.spec.has_volume(&mounted.name) && !(wants_writer && mounted.mount.read_only)
+        })
     };
     let tasks = state
         .tasks_of_node(node)
@@ -263,7 +273,7 @@ fn add_policy(
     let mut tasks: Vec<_> = tasks.into_iter().collect();
     let writes = |task: &Task| mounts(task, true);
     let action = match &policy.method {
-        _ if row.step == OperationStep::Prepare => Action::Prepare,
+        _ if operation.step == OperationStep::Prepare => Action::Prepare,
         BackupMethod::Stop => Action::BackUpStopped,
         BackupMethod::Live => Action::BackUpLive,
         BackupMethod::Snapshot => {
@@ -272,11 +282,11 @@ fn add_policy(
         }
         BackupMethod::Command(command) => {
             // Any service with the volume may carry settings without a command.
-            let of_policy = backups::policies(state)
+            let settings_source = backups::policies(state)
                 .remove(&BackupSubject::Volume(name.clone()))
-                .filter(|(own, _)| matches!(own.method, BackupMethod::Command(_)))
+                .filter(|(configured, _)| matches!(configured.method, BackupMethod::Command(_)))
                 .map(|(_, source)| source);
-            let service = service.or(of_policy.as_ref().and_then(SettingsSource::service));
+            let service = service.or(settings_source.as_ref().and_then(SettingsSource::service));
             tasks.retain(|task| {
                 task.status.state == TaskState::Running
                     && service.is_none_or(|service| service == task.service_name)
@@ -304,7 +314,7 @@ pub(super) fn failed(id: &str, error: &str) -> v1::VolumeJobStatus {
     }
 }
 
-/// Names of files and the output of commands are part of errors.
+/// Shortens a message and replaces its control characters. Errors can contain file names and the output of commands.
 fn printable(message: &str) -> String {
     message
         .chars()
@@ -323,19 +333,20 @@ pub(crate) fn stored(backup: &v1::StoredBackup) -> StoredBackup {
     }
 }
 
+/// Converts the status of a job to a report. Keys and expected sizes are accepted only from the leader's own jobs.
 pub(super) fn report(
     state: &State,
     cluster_key: &ClusterKey,
     host: JobHost,
     mut status: v1::VolumeJobStatus,
 ) -> JobReport {
-    let row = status
+    let operation = status
         .id
         .parse()
         .ok()
         .and_then(|id| state.operations().get(id));
-    let verified = row
-        .map(|row| &row.spec)
+    let verified = operation
+        .map(|operation| &operation.spec)
         .filter(|spec| spec.is_verification());
     if let Some(spec) = verified.filter(|_| host.is_none() && status.state() == WireState::Done)
         && let Err(why) = choice::for_verification(state, spec, &mut status)
