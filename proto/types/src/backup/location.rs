@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use crate::parse::{self, EnvEntry};
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreLocation {
     Directory(String),
@@ -117,52 +115,44 @@ impl S3Credentials {
         "AWS_DEFAULT_REGION",
     ];
 
-    /// Reads [`Self::VARIABLES`] from an env file. Errors do not show the content of the file.
+    /// Reads [`Self::VARIABLES`] from an environment file, a shell script or the first profile of
+    /// `~/.aws/credentials`. A further profile is not read, because its keys belong to another account.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        const NEXT_STEP: &str =
-            "give the two lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…";
-        let invalid_line = |line: usize| {
-            format!(
-                "line {line} of the credentials for S3 is not KEY=value in UTF-8, without quotes \
-                 or spaces; {NEXT_STEP}"
-            )
-        };
-        let file = parse::env_file(bytes).map_err(|error| invalid_line(error.line))?;
-        let mut values = Self::VARIABLES.map(|_| None);
-        for (entry, &line) in file.entries.iter().zip(&file.lines) {
-            let EnvEntry::Given(variable) = entry else {
-                return Err(invalid_line(line));
-            };
-            let (name, value) = variable.split_once('=').unwrap_or_default();
-            let Some(index) = Self::VARIABLES.iter().position(|known| *known == name) else {
-                continue;
-            };
-            // An env file keeps quotes and comments in a value. No key or region has them.
-            let value = value.trim();
-            if value.starts_with(['"', '\'']) || value.contains(char::is_whitespace) {
-                return Err(invalid_line(line));
+        let text = crate::parse::decode(bytes).unwrap_or_default();
+        let mut lines = Vec::new();
+        let mut has_profile = false;
+        for line in text.split(['\n', '\r']) {
+            let line = line.trim_start_matches('\u{feff}').trim();
+            if line.starts_with('[') && std::mem::replace(&mut has_profile, true) {
+                break;
             }
-            if !value.is_empty() {
-                values[index].get_or_insert_with(|| value.to_owned());
-            }
+            lines.push(line);
         }
+        let value = |name: &str| {
+            lines.iter().find_map(|line| {
+                let (key, value) = line.split_once('=')?;
+                let value = value.split(" #").next()?.trim().trim_matches(['"', '\'']);
+                let key = key.trim_start_matches("export ").trim();
+                (key.eq_ignore_ascii_case(name) && !value.is_empty()).then(|| value.to_owned())
+            })
+        };
         let [
             Some(key_id),
             Some(secret_key),
             session_token,
             region,
             default_region,
-        ] = values
+        ] = Self::VARIABLES.map(value)
         else {
-            return Err(format!(
-                "the credentials for S3 are incomplete; {NEXT_STEP}"
-            ));
+            return Err("the credentials for S3 are incomplete; give the two lines \
+                        AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…"
+                .to_owned());
         };
         Ok(Self {
             key_id,
             secret_key,
             session_token,
-            region: region.or(default_region),
+            region: region.or(default_region).or_else(|| value("region")),
         })
     }
 }
@@ -172,6 +162,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn credentials_come_from_one_profile() {
+        let first = "[default]\naws_access_key_id = a\naws_secret_access_key = b\n";
+        let second = "[work]\naws_secret_access_key = c\naws_session_token = d\nregion = e\n";
+        let credentials = S3Credentials::parse(format!("{first}{second}").as_bytes()).unwrap();
+        assert_eq!(credentials.secret_key, "b");
+        assert_eq!(credentials.session_token, None);
+        assert_eq!(credentials.region, None);
+        let incomplete = format!("[default]\naws_access_key_id = a\n{second}");
+        assert!(S3Credentials::parse(incomplete.as_bytes()).is_err());
+    }
 
     #[test]
     fn urls_become_those_of_restic() {
@@ -205,33 +207,17 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_an_env_file() {
+    fn credentials_are_read_as_people_save_them() {
         let plain =
             S3Credentials::parse(b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b/c=").unwrap();
-        assert_eq!(plain.secret_key, "b/c=");
-        let saved =
-            "\u{feff}# prod\r\nexport AWS_ACCESS_KEY_ID=a \r\nAWS_SECRET_ACCESS_KEY=b/c=\r\n";
-        assert_eq!(S3Credentials::parse(saved.as_bytes()).unwrap(), plain);
-    }
-
-    #[test]
-    fn other_formats_are_rejected_without_showing_a_key() {
-        for (text, expected) in [
-            ("hunter2", "line 1 "),
-            ("key hunter2", "line 1 "),
-            ("[default]\naws_access_key_id = hunter2\n", "line 2 "),
-            ("[default]\nAWS_ACCESS_KEY_ID=hunter2\n", "line 1 "),
-            (
-                "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='hunter2'",
-                "line 2 ",
-            ),
-            ("AWS_ACCESS_KEY_ID=hunter2 # prod", "line 1 "),
-            ("AWS_ACCESS_KEY_ID=hunter2", "incomplete"),
+        for saved in [
+            "\u{feff}export AWS_ACCESS_KEY_ID=\"a\" # prod\r\nexport \
+             AWS_SECRET_ACCESS_KEY='b/c='\r\n",
+            "[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n",
         ] {
-            let error = S3Credentials::parse(text.as_bytes()).unwrap_err();
-            assert!(error.contains(expected), "{error}");
-            assert!(!error.contains("hunter2"), "{error}");
+            assert_eq!(S3Credentials::parse(saved.as_bytes()).unwrap(), plain);
         }
+        assert!(S3Credentials::parse(b"hunter2").is_err());
     }
 
     proptest! {
