@@ -37,6 +37,7 @@ use muster_types::{
     writer::DataOwner,
 };
 
+use crate::formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT};
 use crate::state::State;
 
 /// Returns every task that `node` has to keep, run or clean up. These are all rows with this node
@@ -139,7 +140,8 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
     let show_certificate = rotation.is_some_and(|authority| !row.has_shown(authority.root.digest))
         || row
             .raft_id
-            .is_some_and(|id| state.keys().offered_to(id).is_some());
+            .is_some_and(|id| state.keys().offered_to(id).is_some())
+        || has_outdated_log_format(row);
     let removed = state.removed().collect();
     let managers = manager_addresses(state);
     Some(NodeOrders {
@@ -151,6 +153,19 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
         manager_ids: managers_of(state).map(|node| node.id).collect(),
         manager_keys: crate::cluster::keys::manager_keys(state),
     })
+}
+
+/// Returns whether the node has changed its version since it reported the log format that it reads. It reports that with
+/// each renewal of its certificate. A worker does not see the state, so it renews only on an order. With an outdated
+/// format it could not be promoted.
+fn has_outdated_log_format(node: &Node) -> bool {
+    match &node.description {
+        Some(description) if description.is_previous_release() => {
+            node.log_format != PREVIOUS_LOG_FORMAT
+        }
+        Some(_) => node.log_format < LOG_FORMAT,
+        None => false,
+    }
 }
 
 /// Each node probes the next ones that are up in the ring of ids. So each node is probed by as many, and the cost for

@@ -324,3 +324,23 @@ fn settings_that_version_0_2_stored_as_labels_keep_working() {
     );
     line("service update --quiet --update-monitor 1s --env-add RELEASE=next shop_web");
 }
+
+#[muster_lab::test(full)]
+fn a_worker_can_be_promoted_after_its_upgrade() {
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let mut cluster = Cluster::local(release.path().to_str().expect("UTF-8"), &Engine::Sim, 1, 1);
+    for host in [1, 0] {
+        cluster[host].restart_with(Path::new(binary()));
+        cluster.wait_ready(0);
+    }
+    let worker = cluster[1].ok(&["info", "--format", "{{.Cluster.NodeID}}"]);
+    wait::until("the cluster to know the worker's version", || {
+        let promoted = cluster[0].run(&["node", "promote", worker.trim()]);
+        if promoted.status.success() {
+            Ok(())
+        } else {
+            Err(promoted)
+        }
+    });
+    cluster.wait_managers(0, 2);
+}
