@@ -67,9 +67,6 @@ pub struct RunOptions {
     /// Begin with this binary of a release, plain or .xz, and upgrade the cluster (default: no upgrade)
     #[arg(long, value_name = "PATH")]
     released: Option<PathBuf>,
-    /// Leave out the upgrade, which is the default; scripts still pass this flag
-    #[arg(long, hide = true, conflicts_with_all = ["released", "faults"])]
-    no_upgrade: bool,
     /// Also run PostgreSQL from this image, such as target/shop/patroni.tar, and aim faults at its primary
     #[arg(long, value_name = "ARCHIVE", conflicts_with = "soak")]
     postgres: Option<PathBuf>,
@@ -195,11 +192,7 @@ pub fn run(options: &RunOptions) -> Result<bool> {
             .unwrap_or_else(|| format!("target/chaos/{seed}-{}", std::process::id()).into()),
     )?;
     println!("seed {seed}");
-    if options.released.is_none()
-        && options.faults.is_empty()
-        && !options.no_upgrade
-        && !options.soak
-    {
+    if options.released.is_none() && options.faults.is_empty() && !options.soak {
         println!(
             "this run has no upgrade; name the binary of a release with --released to add one"
         );
