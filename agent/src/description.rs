@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use muster_network::Status;
 use muster_types::{
-    migrate::SettingsLevel,
     endpoint::ClosedPort,
+    migrate::SettingsLevel,
     network::Networking,
     node::{EngineHealth, NodeDescription},
 };

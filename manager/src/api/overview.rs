@@ -145,7 +145,6 @@ fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::Cluster
         services,
         problems: problems.iter().map(Into::into).collect(),
         stacks: stacks.collect(),
-        unmeasured_nodes: 0,
         exposed_credentials: ExposedSecrets::new(&Arc::new(handle.clone()))
             .exposed_credentials(state),
     }

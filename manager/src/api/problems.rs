@@ -67,7 +67,6 @@ impl ProblemsApi {
             unready_services: count(problems::unready(state, &self.handle.leases.down_now())),
             nodes: count(state.nodes().count()),
             drained_nodes: count(drained.count()),
-            unmeasured_nodes: 0,
             exposed_credentials: self.exposed_secrets.exposed_credentials(state),
             stacks: count(stacks.collect::<BTreeSet<_>>().len()),
             services: count(state.services().count()),

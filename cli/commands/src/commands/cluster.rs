@@ -41,6 +41,16 @@ impl Daemon {
             .get_cluster(v1::GetClusterRequest {})
             .await?
             .into_inner();
+        if response.settings < muster_proto::SETTINGS_GENERATION {
+            return Err(Error::Failed(
+"the cluster's leader runs a version of muster before 0.3, which would ignore newer settings; \
+                 upgrade it to version 0.3 or newer".to_owned()));
+        }
         object::Cluster::try_from(response)
+    }
+
+    /// Fails if the leader is older than the previous release. Commands call this before they send a spec.
+    pub async fn check_leader_version(&self) -> Result<(), Error> {
+        self.cluster().await.map(drop)
     }
 }

@@ -56,6 +56,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let (spec, warnings) = build::spec(&args.flags, &made_up, context.environment)?;
     context.out.warn(&warnings);
     let daemon = context.connect().await?;
+    daemon.check_leader_version().await?;
     let image = spec.task.container.image.as_str();
     let credentials = args.auth.credentials([image], &daemon, context).await?;
     let request = v1::CreateServiceRequest {

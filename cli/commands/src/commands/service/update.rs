@@ -134,6 +134,7 @@ async fn prepare(
     if args.flags.only_scale() && login.is_none() && spec == before.spec {
         return Ok(PreparedUpdate::unchanged(before));
     }
+    daemon.check_leader_version().await?;
     let request = v1::UpdateServiceRequest {
         resolve_image: args.flags.image.is_some(),
         login,

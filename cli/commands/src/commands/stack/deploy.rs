@@ -155,6 +155,7 @@ impl StackDeployment {
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
+        daemon.check_leader_version().await?;
         let stack = &self.stack;
         let builds = &self.builds;
         let specs = stack.services.values().map(|service| &service.spec);

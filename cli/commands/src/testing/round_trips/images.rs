@@ -255,7 +255,7 @@ fn a_clean_up_of_the_cluster_reports_each_node() {
     };
     let world = || DaemonState {
         cleanups: vec![
-            node("d", Outcome::TooOld, &[]),
+            node("d", Outcome::TimedOut, &[]),
             node("c", Outcome::Unreachable, &[]),
             node("b", Outcome::Done, &["image db:1 remains: busy"]),
             node("a", Outcome::Done, &[]),
@@ -275,7 +275,7 @@ fn a_clean_up_of_the_cluster_reports_each_node() {
         a         3            1         5MiB         done
         b         3            1         5MiB         image db:1 remains: busy
         c         -            -         -            unreachable; it cleans up by itself once it is back
-        d         -            -         -            its muster is too old for this; upgrade it
+        d         -            -         -            timed out; check its engine
         stderr: muster: the clean-up is incomplete on 3 nodes; repair what the table shows, then repeat the command
         exit code 1
     "#]]

@@ -110,7 +110,6 @@ fn problem(node: &v1::NodeCleanup) -> Option<String> {
     let problem = match node.outcome() {
         Outcome::Done => return summarize_errors(&node.removed.as_ref()?.errors),
         Outcome::Unreachable => "unreachable; it cleans up by itself once it is back",
-        Outcome::TooOld => "its muster is too old for this; upgrade it",
         Outcome::TimedOut => "timed out; check its engine",
         Outcome::Failed | Outcome::Unspecified => &node.error,
     };
