@@ -1,7 +1,7 @@
-//! Settings of backups.
+//! The backup settings of a volume, and their syntax in labels and requests.
 //!
-//! They are a field of the volume. A service writes them as labels, because a change of labels
-//! replaces no container, is part of a stack's revision, and passes through Docker's API.
+//! The settings are a field of the volume. A service writes them as labels, because a change of labels replaces no
+//! container, is part of a stack's revision, and passes through Docker's API.
 
 pub mod group;
 mod location;
@@ -66,8 +66,8 @@ pub const RESTORED: char = '@';
 pub struct BackupSettings {
     pub policy: BackupPolicy,
     pub source: SettingsSource,
-    /// They came from labels, and no service mounts the volume, or not the one that makes its dumps. Further runs would
-    /// only displace the older backups, or fail.
+    /// Whether the scheduled backups are suspended. Settings from labels are when no service mounts the volume, or when
+    /// the service that makes its dumps no longer does. Further runs would only displace the older backups, or fail.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
     /// An admin's settings, which return when the labels are gone.
@@ -108,7 +108,7 @@ pub struct BackupPolicy {
     pub schedule: Option<Schedule>,
     pub method: BackupMethod,
     pub keep: Retention,
-    /// An operation has no copy of it.
+    /// It is empty in the policy of an operation.
     #[serde(default, skip_serializing_if = "VerificationPolicy::is_empty")]
     pub verification: VerificationPolicy,
     /// The schedule is [`NO_SCHEDULE`].
@@ -168,11 +168,14 @@ impl BackupPolicy {
         volume: &str,
     ) -> Result<Option<Self>, String> {
         let values = LABEL_KEYS.map(|key| labels.get(&label(volume, key)).map(String::as_str));
-        let has_any = values.iter().any(Option::is_some);
-        has_any.then(|| Self::parse(values)).transpose()
+        if values.iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        Self::parse(values).map(Some)
     }
 
-    /// Returns the policy with other values for some of [`LABEL_KEYS`]. An empty one stands for the default.
+    /// Returns the policy with some values changed. `changes` is in the order of [`LABEL_KEYS`]. `None` keeps a value,
+    /// and an empty string resets it to its default.
     pub fn changed(&self, changes: [Option<&str>; 8]) -> Result<Self, String> {
         let [
             store,
@@ -184,28 +187,35 @@ impl BackupPolicy {
             verify_cron,
             verify_command,
         ] = changes;
-        fn or<'a>(new: Option<&'a str>, own: Option<&'a str>) -> Option<&'a str> {
-            new.or(own).filter(|value| !value.is_empty())
-        }
-        let schedules = [&self.schedule, &self.verification.schedule].map(Option::as_ref);
-        let [own_cron, own_verify_cron] = schedules.map(|own| Some(own?.cron.as_str()));
-        let cron = or(
-            cron,
-            own_cron.or(self.declines_default.then_some(NO_SCHEDULE)),
-        );
-        let verify_cron = or(verify_cron, own_verify_cron);
-        let has_schedule = cron.is_some_and(|cron| cron != NO_SCHEDULE) || verify_cron.is_some();
-        let own_zone = schedules[0].or(schedules[1]).filter(|_| has_schedule);
-        let mut policy = Self::parse([
-            or(store, Some(&self.store)),
-            cron,
-            or(zone, own_zone.map(|own| own.time_zone.as_str())),
-            or(method, None),
-            or(command, None),
-            or(keep, None),
+        let backup_schedule = self.schedule.as_ref();
+        let verify_schedule = self.verification.schedule.as_ref();
+        let present_cron = match backup_schedule {
+            Some(schedule) => Some(schedule.cron.as_str()),
+            None if self.declines_default => Some(NO_SCHEDULE),
+            None => None,
+        };
+        let cron = changed_value(cron, present_cron);
+        let verify_cron = changed_value(
             verify_cron,
-            or(verify_command, None),
+            verify_schedule.map(|schedule| schedule.cron.as_str()),
+        );
+        // The present time zone is dropped with the last schedule.
+        let has_schedule = cron.is_some_and(|cron| cron != NO_SCHEDULE) || verify_cron.is_some();
+        let present_zone = match backup_schedule.or(verify_schedule) {
+            Some(schedule) if has_schedule => Some(schedule.time_zone.as_str()),
+            Some(_) | None => None,
+        };
+        let mut policy = Self::parse([
+            changed_value(store, Some(self.store.as_str())),
+            cron,
+            changed_value(zone, present_zone),
+            changed_value(method, None),
+            changed_value(command, None),
+            changed_value(keep, None),
+            verify_cron,
+            changed_value(verify_command, None),
         ])?;
+        // The remaining values are not stored as strings, so those that stay are copied.
         let has_command = matches!(self.method, BackupMethod::Command(_));
         if method.is_none() && command.is_none_or(|command| command.is_empty() && !has_command) {
             policy.method = self.method.clone();
@@ -222,6 +232,7 @@ impl BackupPolicy {
         Ok(policy)
     }
 
+    /// Parses the values of [`LABEL_KEYS`], in that order.
     fn parse(values: [Option<&str>; 8]) -> Result<Self, String> {
         let [
             store,
@@ -282,7 +293,12 @@ impl BackupPolicy {
     }
 }
 
-/// A command is a JSON array of arguments, or else a line for `/bin/sh`. Returns `None` if it is empty.
+/// Returns the new value if there is one, and otherwise the present one. An empty value counts as not set.
+fn changed_value<'a>(new: Option<&'a str>, present: Option<&'a str>) -> Option<&'a str> {
+    new.or(present).filter(|value| !value.is_empty())
+}
+
+/// Parses a command, which is a JSON array of arguments or else a line for `/bin/sh`. Returns `None` if it is empty.
 fn arguments(command: &str) -> Option<Vec<String>> {
     let command = command.trim();
     let argv: Vec<String> = serde_json::from_str(command)
@@ -309,7 +325,7 @@ impl BackupMethod {
         matches!(self, Self::Snapshot | Self::Stop)
     }
 
-    /// A command implies its method.
+    /// Parses the values of `method` and `command`. A command without a method implies the method `command`.
     pub fn parse(method: Option<&str>, command: Option<&str>) -> Result<Self, String> {
         match (method, command) {
             (None | Some("snapshot"), None) => Ok(Self::Snapshot),
@@ -353,7 +369,7 @@ impl Retention {
     /// Maximum count for one period. Each backup reads the list of all earlier ones.
     pub const COUNT_MAX: u32 = 10_000;
 
-    /// Returns whether it may remove a backup that `before` has kept.
+    /// Returns whether this retention may remove a backup that `before` has kept.
     #[must_use]
     pub fn may_remove_from(&self, before: &Self) -> bool {
         let is_lower =
@@ -363,12 +379,12 @@ impl Retention {
 
     /// Parses `daily=7,weekly=4`, or `all`.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
-        let reject = |wrong: &str| {
+        let reject = |problem: &str| {
             let periods = Self::PERIODS.join(", ");
             ParseError::new(
                 "retention",
                 text,
-                wrong,
+                problem,
                 format!("write counts for {periods}, like daily=7,weekly=4"),
             )
         };

@@ -1,4 +1,7 @@
-//! Images that the cluster keeps itself. A blob is compressed with gzip, and named by the digest of its plain content.
+//! Images that the cluster keeps itself.
+//!
+//! The state lists the digests of an image's blobs, and the nodes that hold them. A blob is compressed with gzip, and
+//! named by the digest of its uncompressed content.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +17,14 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterImage {
-    /// In the form of [`crate::pin::full_tag`].
+    /// The name, in the form of [`crate::pin::full_tag`].
     pub name: String,
-    /// That of its configuration if it has one platform.
+    /// The digest that identifies the image. For an image with one platform, it is the digest of its configuration.
     pub digest: String,
     pub variants: Vec<ImageVariant>,
-    /// Compressed.
+    /// The size of the compressed blobs.
     pub size_bytes: u64,
+    /// The nodes that have the blobs.
     pub holders: BTreeSet<NodeId>,
     pub pushed_at: Timestamp,
     /// The pin of the engine's image that this one was copied from, for the backups. Its digest can differ, because
@@ -59,13 +63,13 @@ impl ClusterImage {
         let is_word = |word: &String| {
             (1..=32).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
         };
-        let is_valid = |one: &ImageVariant| {
-            one.layers.len() <= LAYERS_MAX
-                && is_word(&one.platform.os)
-                && is_word(&one.platform.architecture)
+        let is_valid_variant = |variant: &ImageVariant| {
+            variant.layers.len() <= LAYERS_MAX
+                && is_word(&variant.platform.os)
+                && is_word(&variant.platform.architecture)
         };
         (1..=VARIANTS_MAX).contains(&self.variants.len())
-            && self.variants.iter().all(is_valid)
+            && self.variants.iter().all(is_valid_variant)
             && self.blobs().all(|blob| digits(blob).is_some())
     }
 

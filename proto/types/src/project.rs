@@ -17,18 +17,19 @@ pub const SOURCE_LABEL: &str = "muster.source";
 /// Label of a volume that began with files of the project, and gets their changes. Its value is `file` or `directory`.
 pub const FILES_LABEL: &str = "muster.takes_files";
 
-/// Label of the jobs of a project that has no other services. Nothing else shows that `muster up` has deployed them.
+/// Label of the jobs of a project that has only jobs. Nothing else shows that `muster up` has deployed them.
 pub const PROJECT_LABEL: &str = "muster.project";
 
-/// Label of a service that says what becomes of the data in its volumes without a name, also its image's:
-/// [`KEEP`] or [`SCRATCH`].
+/// Label of a service that says what becomes of the data in its volumes without a name, including those that its image
+/// declares. Its value is [`KEEP`] or [`SCRATCH`].
 pub const IMAGE_VOLUMES_LABEL: &str = "muster.image_volumes";
 /// Each slot gets a pinned volume. That is the default for one replica.
 pub const KEEP: &str = "keep";
 /// The data is deleted with its task.
 pub const SCRATCH: &str = "scratch";
 
-/// Label of a kept volume that has taken the place of a nameless mount. Any other stands for a `VOLUME` of the image.
+/// Label of a kept volume that has taken the place of a mount without a name. A kept volume without this label stands
+/// for a `VOLUME` of the image.
 const REPLACES_MOUNT_LABEL: &str = "muster.replaces_mount";
 
 /// Maximum size of a file that a takeover compares with the project's.
@@ -74,7 +75,8 @@ pub fn inside_project(source: &str) -> Option<&str> {
         .then_some(below)
 }
 
-/// Returns a word of at most `max` bytes for a name. A source that is no such word itself gets a checksum.
+/// Turns a source into a word for the name of an object. The word has at most `max` bytes if that leaves room for a
+/// checksum, which is appended unless the source is such a word already.
 #[must_use]
 pub fn word(source: &str, max: usize) -> String {
     let plain = source.trim_start_matches("./").trim_start_matches('/');
@@ -112,7 +114,8 @@ impl Mount {
 }
 
 impl ServiceSpec {
-    /// Returns whether `muster up` has deployed the service. Of a project with other services, its jobs do not show it.
+    /// Returns whether `muster up` has deployed the service. It is false for the jobs of a project that also has other
+    /// services.
     #[must_use]
     pub fn is_of_project(&self) -> bool {
         self.task.is_lenient || self.labels.contains_key(PROJECT_LABEL)
@@ -142,12 +145,16 @@ impl ServiceSpec {
         }
     }
 
-    /// Mounts a [kept volume](Self::kept_volume) in place of the nameless one at its target, or where no mount is.
-    /// One that has replaced a mount ends with that mount.
+    /// Mounts a [kept volume](Self::kept_volume) in place of the nameless one at its target.
+    ///
+    /// If the target has no mount, the volume is added, unless it once replaced a mount. That mount has been removed
+    /// then, and the volume goes with it.
     pub fn add_kept(&mut self, mut kept: Mount) {
         let container = &mut self.task.container;
         let mut mounts = container.mounts.iter_mut();
-        if let Some(nameless) = mounts.find(|one| one.is_nameless() && one.is_at(&kept.target)) {
+        if let Some(nameless) =
+            mounts.find(|mount| mount.is_nameless() && mount.is_at(&kept.target))
+        {
             if let MountSource::Volume { options, .. } = &mut kept.source {
                 let mut wanted = nameless.volume_options().cloned().unwrap_or_default();
                 let labels = &mut wanted.labels;
@@ -178,8 +185,8 @@ impl ServiceSpec {
         }
     }
 
-    /// Returns whether the containers of the service can have data in a volume without a name that nobody has called
-    /// scratch space.
+    /// Returns whether the service's containers can have data in a volume without a name, and nobody has declared that
+    /// data to be scratch space.
     #[must_use]
     pub fn may_have_undeclared_data(&self) -> bool {
         !self.mode.is_job()

@@ -46,7 +46,7 @@ pub struct Stack {
     pub deployment: Deployment,
     /// Content of the secrets and configs that the revisions use, including removed ones.
     pub contents: BTreeMap<FileId, BTreeMap<Revision, SealedContent>>,
-    /// [`crate::file::StoredFile::rotated`] of those secrets, which outlives them here.
+    /// [`crate::file::StoredFile::rotated`] of those secrets. It stays here after a secret is removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rotated: BTreeMap<FileId, Revision>,
     /// The digests of pushed images that were rolled back, each with the time of that push. The revisions that ran
@@ -137,9 +137,9 @@ pub enum OnFailure {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Deployment {
-    /// The command that began these steps. It fences the commands about them.
+    /// The version of the command that began these steps. A command about a step is rejected unless it has this id.
     pub id: Version,
-    /// The command that last started a step. It fences plans that were made before it.
+    /// The version of the command that last started a step. A plan that was made before it is rejected.
     pub last_start: Version,
     pub steps: Vec<DeploymentStep>,
     /// The stack before the deployment, until the deployment has finished.
@@ -227,7 +227,7 @@ pub enum FailureReason {
 }
 
 impl StackRevision {
-    /// Returns the failure that has ended the deployment. That of a route comes afterwards.
+    /// Returns the failure that has ended the deployment. The failure of a route is none, because it comes afterwards.
     #[must_use]
     pub fn failed_step(&self) -> Option<&StepFailure> {
         self.failure
@@ -244,28 +244,31 @@ impl Stack {
 
     #[must_use]
     pub fn revision(&self, number: u64) -> Option<&StackRevision> {
-        self.revisions.iter().find(|one| one.number == number)
+        self.revisions
+            .iter()
+            .find(|revision| revision.number == number)
     }
 
     /// Returns the newest revision that was deployed completely.
     #[must_use]
     pub fn last_deployed(&self) -> Option<&StackRevision> {
         let mut newest_first = self.revisions.iter().rev();
-        newest_first.find(|one| one.status == RevisionStatus::Deployed)
+        newest_first.find(|revision| revision.status == RevisionStatus::Deployed)
     }
 
     /// Returns whether a deployment is in progress.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        self.latest().is_some_and(|one| one.status.is_active())
+        self.latest()
+            .is_some_and(|revision| revision.status.is_active())
     }
 
     /// Returns whether the steps return to an earlier state, on request or after a failure.
     #[must_use]
     pub fn is_rolling_back(&self) -> bool {
-        self.latest().is_some_and(|one| {
-            one.status == RevisionStatus::RollingBack
-                || matches!(one.cause, RevisionCause::Rollback { .. })
+        self.latest().is_some_and(|revision| {
+            revision.status == RevisionStatus::RollingBack
+                || matches!(revision.cause, RevisionCause::Rollback { .. })
         })
     }
 
@@ -289,10 +292,10 @@ impl Stack {
 impl Release {
     #[must_use]
     pub fn file(&self, kind: FileKind, name: &str) -> Option<&ReleaseFile> {
-        let found = self
+        let index = self
             .files
             .binary_search_by(|file| file.key().cmp(&(kind, name)));
-        self.files.get(found.ok()?)
+        self.files.get(index.ok()?)
     }
 }
 
@@ -382,7 +385,7 @@ impl StepFailure {
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { name, detail, .. } = self;
-        let what = match self.reason {
+        let sentence = match self.reason {
             FailureReason::Rejected => format!("the change of {name} was rejected"),
             FailureReason::Removed => format!("service {name} was removed meanwhile"),
             FailureReason::RolloutFailed => format!("the update of service {name} failed"),
@@ -399,9 +402,9 @@ impl StepFailure {
             }
         };
         if detail.is_empty() {
-            what
+            sentence
         } else {
-            format!("{what}: {detail}")
+            format!("{sentence}: {detail}")
         }
     }
 }

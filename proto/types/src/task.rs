@@ -36,9 +36,9 @@ pub struct TaskSpec {
     /// The first one is the network whose gateway the containers use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkAttachment>,
-    /// As with Docker Compose, a health check keeps nobody from the service and ends no service for good. Its name
-    /// leads to starting tasks while none is ready. A task that was unhealthy or never ran is replaced, whatever
-    /// the restart condition.
+    /// Whether health checks work as in Docker Compose: they do not block traffic, and they never stop a service for
+    /// good. While no task is ready, the service's name resolves to its starting tasks. A task that was unhealthy or
+    /// never ran is replaced, whatever the restart condition.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lenient: bool,
 }

@@ -1,4 +1,8 @@
 //! Volumes of the cluster. A pinned volume has its data on one node, and its tasks run there.
+//!
+//! Managers store a [`Volume`], and send its node a [`Claim`]. The node keeps a [`Marker`] beside the data, and reports
+//! what it has as a [`VolumeCopy`]. The marker has the volume's id and *generation*, which grows whenever other data
+//! takes the volume's place. So the current data can be told from a former copy with the same name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,8 +48,8 @@ pub fn scope_label(path: &str) -> String {
 pub enum Pinning {
     /// The first task pins the volume.
     Always,
-    /// Several replicas use one name, or the mount only reads a path. They follow a volume that
-    /// something else has pinned.
+    /// The mount does not pin the volume, but follows it if something else has. Either several replicas use one name,
+    /// or the mount only reads a path.
     IfPinned,
     /// Each node has a volume of its own.
     Never,
@@ -68,17 +72,24 @@ impl Pinning {
                 (labels.get(&scope_label(name)), None, mount.read_only)
             }
         };
-        let has = |text: &str, field: &str| text.contains("{{") && text.contains(field);
-        let uses = |field: &str| has(name, field) || device.is_some_and(|path| has(path, field));
+        let has_placeholder = |text: &str, field: &str| text.contains("{{") && text.contains(field);
+        let uses_placeholder = |field: &str| {
+            has_placeholder(name, field) || device.is_some_and(|path| has_placeholder(path, field))
+        };
         let Some(replicas) = mode.replicas() else {
             return Some(Self::Never);
         };
         Some(match scope.map(String::as_str) {
             Some(SCOPE_NODE | SCOPE_SHARED) => Self::Never,
-            _ if [".Node.", ".Task.ID", ".Task.Name"].into_iter().any(uses) => Self::Never,
+            _ if [".Node.", ".Task.ID", ".Task.Name"]
+                .into_iter()
+                .any(uses_placeholder) =>
+            {
+                Self::Never
+            }
             Some(SCOPE_CLUSTER) => Self::Always,
             _ if only_follows => Self::IfPinned,
-            _ if replicas <= 1 || has(name, ".Task.Slot") => Self::Always,
+            _ if replicas <= 1 || has_placeholder(name, ".Task.Slot") => Self::Always,
             _ => Self::IfPinned,
         })
     }
@@ -130,8 +141,8 @@ pub enum ForeignWriter {
 impl ForeignWriter {
     const KERNEL: u32 = 0;
 
-    /// The inverse of [`Self::name`] and [`Self::process_id`]. A process chooses its own name, so this replaces what
-    /// is not safe in a terminal or a command.
+    /// Builds a writer from the values of [`Self::name`] and [`Self::process_id`]. A process chooses its own name, so
+    /// characters that are not safe in a terminal or a command are replaced.
     #[must_use]
     pub fn new(name: &str, process_id: Option<u32>) -> Self {
         let is_plain = |letter: char| letter.is_alphanumeric() || "._-:".contains(letter);
@@ -232,16 +243,16 @@ pub struct Volume {
     pub backup: Option<BackupSettings>,
 }
 
-/// Nodes that could not look at a path when its first task was placed. They may have the right files.
+/// Nodes that could not inspect a path when its first task was placed. They may have the right files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsearchedNodes {
     pub nodes: BTreeSet<NodeId>,
-    /// Of the files with which the task began.
+    /// The digest of the files with which the task began.
     pub digest: Option<u64>,
 }
 
 impl UnsearchedNodes {
-    /// Returns whether the task might have started on this copy, and with other files.
+    /// Returns whether the node is one of these, and its copy may differ from the files with which the task began.
     #[must_use]
     pub fn has_other_files(&self, node: NodeId, copy: VolumeCopy) -> bool {
         self.nodes.contains(&node)
@@ -269,17 +280,21 @@ impl Volume {
                 .any(|range| range.contains(&generation))
     }
 
-    /// Notes what a node has at the path. Unless that is a conflict, its later files do not matter.
-    pub fn note_search(&mut self, node: NodeId, found: Option<VolumeCopy>) {
-        self.unsearched.take_if(|all| {
-            if found.is_none_or(|copy| !all.has_other_files(node, copy)) {
-                all.nodes.remove(&node);
-            }
-            all.nodes.is_empty()
-        });
+    /// Records what a node has at the path. The node stays unsearched only if its files conflict with the volume's.
+    /// Otherwise the files that it gets later do not matter.
+    pub fn note_search(&mut self, node: NodeId, copy: Option<VolumeCopy>) {
+        let Some(unsearched) = &mut self.unsearched else {
+            return;
+        };
+        if copy.is_none_or(|copy| !unsearched.has_other_files(node, copy)) {
+            unsearched.nodes.remove(&node);
+        }
+        if unsearched.nodes.is_empty() {
+            self.unsearched = None;
+        }
     }
 
-    /// Continues with a later generation that a node has.
+    /// Continues with a later generation that a node has. That generation is no longer unknown.
     pub fn catch_up(&mut self, generation: u64) {
         self.generation = generation;
         let parts = self.unknown_generations.iter().flat_map(|range| {
@@ -344,7 +359,9 @@ pub struct Marker {
 /// What a node has under the name of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeCopy {
+    /// A plain volume without a marker.
     Unmarked,
+    /// Data with a marker, which may be that of another volume or generation.
     Marked(Marker),
     /// The daemon has no access to the engine's directory.
     Unreadable,
@@ -354,11 +371,12 @@ pub enum VolumeCopy {
     Superseded(Marker),
     /// A volume on a path or a device, for which no service names the options.
     OnDevice,
-    /// The remaining ones are about [`HostStorage`] without a marker. This is a network file
-    /// system, a socket or a device.
+    /// [`HostStorage`] that is on a network file system, or that is a socket or a device.
     Shared,
+    /// [`HostStorage`] without a marker and without files.
     Empty,
-    /// Equal digests stand for equal files. Many files have none.
+    /// [`HostStorage`] with files but no marker. Equal digests stand for equal files. There is no digest if the files
+    /// are too many.
     Found(Option<u64>),
 }
 
@@ -380,7 +398,8 @@ impl VolumeCopy {
         !matches!(self, Self::Remote | Self::Shared | Self::Empty)
     }
 
-    /// Returns whether a node reports this only while somebody looks for the data of [`HostStorage`].
+    /// Returns whether this is the result of a search for the data of [`HostStorage`]. A node reports such a copy only
+    /// while the search lasts.
     #[must_use]
     pub fn is_finding(self) -> bool {
         matches!(self, Self::Shared | Self::Empty | Self::Found(_))

@@ -31,11 +31,11 @@ const S3_FORMS: [(&str, &str); 7] = [
 ];
 
 impl StoreLocation {
-    /// The error does not repeat the URL, which may have a password in it.
+    /// Parses the URL of a store. The error does not repeat the URL, which may have a password in it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let reject = |wrong: &str| {
+        let reject = |problem: &str| {
             format!(
-                "the store's URL {wrong}; write s3://HOST/BUCKET/PREFIX, \
+                "the store's URL {problem}; write s3://HOST/BUCKET/PREFIX, \
                  s3+http://HOST/BUCKET/PREFIX or an absolute path"
             )
         };
@@ -134,7 +134,10 @@ impl S3Credentials {
                 return Err(invalid_line(line));
             };
             let (name, value) = variable.split_once('=').unwrap_or_default();
-            let Some(index) = Self::VARIABLES.iter().position(|known| *known == name) else {
+            let Some(index) = Self::VARIABLES
+                .iter()
+                .position(|supported| *supported == name)
+            else {
                 continue;
             };
             // An env file keeps quotes and comments in a value. No key or region has them.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::FilterFailure;
 use crate::problem::LastBackup;
 
-/// Nodes are given by the names that users know.
+/// The reason why no task can use a volume. Nodes are given by the names that users know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeObstacle {
     /// The volume's node does not take the task.
@@ -55,6 +55,7 @@ pub enum VolumeObstacle {
 }
 
 impl VolumeObstacle {
+    /// Returns the next steps for a volume that was superseded on `node`. `restore` is the advice about backups.
     pub(crate) fn after_supersession(name: &str, node: &str, restore: &str) -> String {
         format!(
             "start or join the host that `muster volume inspect --pretty {name}` names, adopt the \
@@ -63,6 +64,7 @@ impl VolumeObstacle {
         )
     }
 
+    /// Returns the next steps for a volume that waits for unreported nodes. `restore` is the advice about backups.
     pub(crate) fn while_unreported(name: &str, restore: &str) -> String {
         format!(
             "start those hosts, or give up their data: remove lost ones with `muster node rm --force`, \
@@ -74,11 +76,11 @@ impl VolumeObstacle {
     /// Returns what is wrong with the volume `name`, and the next step.
     #[must_use]
     pub fn describe(&self, name: &str) -> String {
-        self.fault(name)
-            + &self
-                .repair(name)
-                .map(|step| format!("; {step}"))
-                .unwrap_or_default()
+        let fault = self.fault(name);
+        match self.repair(name) {
+            Some(step) => format!("{fault}; {step}"),
+            None => fault,
+        }
     }
 
     /// Returns the next step if the obstacle is a problem of the volume itself.
@@ -119,7 +121,7 @@ impl VolumeObstacle {
         })
     }
 
-    /// As `describe`, but without the step that the volume's own problem has.
+    /// Returns what is wrong with the volume `name`. Unlike [`Self::describe`], it leaves out how to repair the volume.
     #[must_use]
     pub fn fault(&self, name: &str) -> String {
         match self {
