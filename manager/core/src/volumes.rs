@@ -1,4 +1,11 @@
-//! The volumes that services and tasks mount. The state keeps no list of a volume's users: it is derived here.
+//! The volumes that services and tasks mount, and the rules that keep a task with its data.
+//!
+//! The planner, `apply`, admission and the manager's API call these functions. They only read the state.
+//!
+//! Invariants:
+//! - A pinned volume has its data on one node. A task that the volume pins runs on that node.
+//! - The state keeps no list of a volume's users. They are derived here from the mounts of services and tasks.
+//! - If several nodes may have the newest data, these functions report an obstacle. They never choose a copy.
 
 pub mod backup_settings;
 pub mod constrained;
@@ -39,16 +46,17 @@ use muster_types::{
 pub use self::presence::{any_service_pins, has_data_to_protect, pins_host_storage, pins_volumes};
 use crate::{migrate::replay, services::predicates, state::State};
 
-/// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
+/// Maximum number of nodes or services that a reason names. The reason is stored with each task that waits.
 pub(crate) const NAMED_MAX: usize = 8;
 
 /// Data on the node's own disks, as one task mounts it.
 #[derive(Clone, Debug)]
 pub struct MountedVolume<'a> {
-    /// With the values of its placeholders.
+    /// The name of the volume, with its placeholders filled in.
     pub name: Cow<'a, str>,
     pub pinning: Pinning,
     pub mount: &'a Mount,
+    /// The path or device on the host. It is `None` for a plain named volume.
     pub storage: Option<HostStorage>,
 }
 
@@ -59,7 +67,7 @@ pub fn of_slot<'a>(
     template: &'a Template,
     slot: Slot,
 ) -> impl Iterator<Item = MountedVolume<'a>> {
-    mounted(
+    mounted_volumes(
         state,
         template,
         move |mount| service.spec.pinning(mount),
@@ -99,6 +107,7 @@ pub(crate) fn upcoming(state: &State) -> Vec<Cow<'_, Service>> {
     upcoming_where(state, |_| true)
 }
 
+/// Returns those of the [`upcoming`] services whose spec satisfies `is_wanted`.
 fn upcoming_where(state: &State, is_wanted: fn(&ServiceSpec) -> bool) -> Vec<Cow<'_, Service>> {
     let targets = state
         .stacks()
@@ -106,7 +115,7 @@ fn upcoming_where(state: &State, is_wanted: fn(&ServiceSpec) -> bool) -> Vec<Cow
         .filter_map(|stack| stack.target());
     let specs: Vec<_> = targets
         .flat_map(|release| release.services.values())
-        .map(|one| &one.spec)
+        .map(|service| &service.spec)
         .collect();
     let replaced: BTreeSet<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
     let has_mounts = |spec: &ServiceSpec| !spec.task.container.mounts.is_empty() && is_wanted(spec);
@@ -120,7 +129,7 @@ fn upcoming_where(state: &State, is_wanted: fn(&ServiceSpec) -> bool) -> Vec<Cow
     drafted.chain(present.map(Cow::Borrowed)).collect()
 }
 
-/// Returns the service that a spec would become, as far as its volumes depend on it.
+/// Returns the service that a spec would become. Only the fields that determine its volumes are meaningful.
 #[must_use]
 pub fn drafted(state: &State, spec: &ServiceSpec) -> Service {
     Service {
@@ -143,16 +152,7 @@ pub fn drafted(state: &State, spec: &ServiceSpec) -> Service {
 
 /// Returns the volumes of a task, also after its service was removed.
 pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = MountedVolume<'a>> {
-    let pinning = move |mount: &Mount| {
-        mount.data_source()?;
-        match (state.service(task.service_id), task.slot) {
-            (Some(service), _) => service.spec.pinning(mount),
-            (None, Slot::Number(_)) => {
-                Pinning::of(mount, Mode::Replicated { replicas: 1 }, &BTreeMap::new())
-            }
-            (None, Slot::Node(_)) => Pinning::of(mount, Mode::Global, &BTreeMap::new()),
-        }
-    };
+    let pinning = move |mount: &Mount| pinning_for_task(state, task, mount);
     let fill = move |text: &'a str| {
         if text.contains("{{") {
             predicates::with_values(state, task, |values| values.fill(text))
@@ -160,12 +160,26 @@ pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = Mou
             Cow::Borrowed(text)
         }
     };
-    mounted(state, &task.template, pinning, fill, move |path| {
+    mounted_volumes(state, &task.template, pinning, fill, move |path| {
         host_storage::name_for_task(state, task, path)
     })
 }
 
-fn mounted<'a>(
+/// Returns how a mount pins the task. If the service was removed, the task's slot shows which mode it had.
+fn pinning_for_task(state: &State, task: &Task, mount: &Mount) -> Option<Pinning> {
+    mount.data_source()?;
+    match (state.service(task.service_id), task.slot) {
+        (Some(service), _) => service.spec.pinning(mount),
+        (None, Slot::Number(_)) => {
+            Pinning::of(mount, Mode::Replicated { replicas: 1 }, &BTreeMap::new())
+        }
+        (None, Slot::Node(_)) => Pinning::of(mount, Mode::Global, &BTreeMap::new()),
+    }
+}
+
+/// Resolves the mounts of a template to volumes. `fill` fills in placeholders, and `name_of_path` returns the name of
+/// the volume that a bind mount stands for.
+fn mounted_volumes<'a>(
     state: &'a State,
     template: &'a Template,
     pinning: impl Fn(&Mount) -> Option<Pinning>,
@@ -193,7 +207,10 @@ fn mounted<'a>(
             }
         };
 
-        (storage.is_none() || replay::pins_host_storage(state)).then_some(MountedVolume {
+        if storage.is_some() && !replay::pins_host_storage(state) {
+            return None;
+        }
+        Some(MountedVolume {
             name,
             pinning,
             mount,
@@ -202,19 +219,27 @@ fn mounted<'a>(
     })
 }
 
-/// Returns the slots of the service that can differ in their volumes. A service without replicas has its first.
+/// Returns whether the mount's source or device has a placeholder, and so may differ between slots.
+fn has_placeholder(mount: &Mount) -> bool {
+    let device = mount
+        .volume_options()
+        .and_then(|options| options.driver_options.get("device"));
+    mount
+        .data_source()
+        .is_some_and(|source| source.contains("{{"))
+        || device.is_some_and(|device| device.contains("{{"))
+}
+
+/// Returns the slots of the service that can differ in their volumes. Slot 1 is always among them, even if the service
+/// has no replicas.
 pub fn distinct_slots(service: &Service) -> impl Iterator<Item = Slot> + use<> {
-    let mut mounts = service.spec.task.container.mounts.iter();
-    let has_placeholders = mounts.any(|mount| {
-        let device = mount
-            .volume_options()
-            .and_then(|options| options.driver_options.get("device"));
-        let mut names = mount
-            .data_source()
-            .into_iter()
-            .chain(device.map(String::as_str));
-        names.any(|name| name.contains("{{"))
-    });
+    let has_placeholders = service
+        .spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .any(has_placeholder);
     let count = match service.spec.mode {
         Mode::Replicated { replicas: count }
         | Mode::ReplicatedJob {
@@ -244,40 +269,39 @@ pub fn is_pinned(state: &State, task: &Task) -> bool {
 
 /// Returns whether some node may have newer data than a volume of the task. A task that has a node must not start then.
 pub(crate) fn are_in_doubt(state: &State, task: &Task) -> bool {
-    let known = state.volumes();
+    let volume_state = state.volumes();
     pinned_at(state, task).any(|(volume, pinning)| {
         pinning != Pinning::Never
-            && (known.is_unconfirmed()
-                || known.lacks_reports(&volume.name)
-                || known.has_rival(volume)
-                || known.superseded_on(volume).is_some())
+            && (volume_state.is_unconfirmed()
+                || volume_state.lacks_reports(&volume.name)
+                || volume_state.has_rival(volume)
+                || volume_state.superseded_on(volume).is_some())
     })
 }
 
-/// Returns whether the task must stop, because an operation holds one of its volumes or a drain keeps it.
+/// Returns whether the task must stop. It must if an operation holds one of its volumes, or if its node is drained
+/// with `--keep-volumes`.
 pub(crate) fn must_release(state: &State, task: &Task) -> bool {
     let operations = state.operations();
-    let is_kept = task
+    let drain_keeps_volumes = task
         .node_id
         .and_then(|node| operations.drains.get(&node))
         .is_some_and(|drain| drain.keeps_volumes);
-    (is_kept || !operations.active.is_empty())
+    (drain_keeps_volumes || !operations.active.is_empty())
         && pinned_at(state, task).any(|(volume, pinning)| {
-            pinning != Pinning::Never && (is_kept || operations.holds(&volume.name))
+            pinning != Pinning::Never && (drain_keeps_volumes || operations.holds(&volume.name))
         })
 }
 
 /// Returns whether the task was rejected on a node that one of its volumes has left since.
 pub(crate) fn has_left(state: &State, task: &Task) -> bool {
-    task.status.state == TaskState::Rejected
-        && of_task(state, task).any(|one| {
-            let volume = state
-                .volumes()
-                .get(&one.name)
-                .filter(|_| one.pinning != Pinning::Never);
-            volume
-                .is_some_and(|volume| volume.node != task.node_id && task.fence.0 < volume.since.0)
-        })
+    if task.status.state != TaskState::Rejected {
+        return false;
+    }
+    of_task(state, task)
+        .filter(|mounted| mounted.pinning != Pinning::Never)
+        .filter_map(|mounted| state.volumes().get(&mounted.name))
+        .any(|volume| volume.node != task.node_id && task.fence.0 < volume.since.0)
 }
 
 /// Returns whether the task stays on its drained node until a move of its volume stops it.
@@ -287,7 +311,7 @@ pub(crate) fn leaves_with_volume(state: &State, task: &Task) -> bool {
         && is_pinned(state, task)
 }
 
-/// The users of one name.
+/// The services and tasks that use one volume.
 #[derive(Clone, Debug, Default)]
 pub struct VolumeUsers<'a> {
     /// Services that mount it now, or with their next task.
@@ -297,7 +321,7 @@ pub struct VolumeUsers<'a> {
     pub tasks: Vec<&'a Task>,
 }
 
-/// Returns the users of all names.
+/// Returns the users of each mounted volume, by the name of the volume.
 #[must_use]
 pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
     let mut users: BTreeMap<_, VolumeUsers<'_>> = BTreeMap::new();
@@ -326,69 +350,93 @@ pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
 /// cluster, or if its path or its files have appeared only on other nodes.
 #[must_use]
 pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
-    let is_elsewhere = |node: NodeId| {
-        let rank = |copy: VolumeCopy| (copy != VolumeCopy::Remote).then(|| copy.is_data());
-        let known = state.volumes();
-        let name = &volume.name;
-        volume.storage.is_some()
-            && volume.content == ExpectedContent::New
-            && known
-                .copies(name)
-                .any(|(_, other)| rank(other) > known.copy(name, node).and_then(rank))
-            && !state.tasks_of_node(node).any(|task| {
-                task.holds_resources() && of_task(state, task).any(|one| one.name == volume.name)
-            })
-    };
-    volume.node.filter(|node| {
-        volume.content.has_data() || state.node(*node).is_some() && !is_elsewhere(*node)
-    })
+    let node = volume.node?;
+    if volume.content.has_data() {
+        return Some(node);
+    }
+    if state.node(node).is_none() || has_appeared_elsewhere(state, volume, node) {
+        return None;
+    }
+    Some(node)
 }
 
-/// Returns the evidence on the disks that the volume has a generation which a restored state does not know.
+/// Returns whether new host storage has a better copy on another node than on `node`, where no task uses it.
+fn has_appeared_elsewhere(state: &State, volume: &Volume, node: NodeId) -> bool {
+    if volume.storage.is_none() || volume.content != ExpectedContent::New {
+        return false;
+    }
+    let volume_state = state.volumes();
+    let local_rank = volume_state.copy(&volume.name, node).and_then(copy_rank);
+    let has_better_copy = volume_state
+        .copies(&volume.name)
+        .any(|(_, copy)| copy_rank(copy) > local_rank);
+    has_better_copy
+        && !state.tasks_of_node(node).any(|task| {
+            task.holds_resources()
+                && of_task(state, task).any(|mounted| mounted.name == volume.name)
+        })
+}
+
+/// Orders copies. A remote copy counts as none, and a copy with data ranks above one without.
+fn copy_rank(copy: VolumeCopy) -> Option<bool> {
+    (copy != VolumeCopy::Remote).then(|| copy.is_data())
+}
+
+/// Returns an obstacle if the nodes' reports show a generation of the volume that the state does not know. That
+/// happens after the state was restored from a backup.
 #[must_use]
 pub fn unknown_generation(state: &State, volume: &Volume) -> Option<VolumeObstacle> {
-    let known = state.volumes();
-    if let Some(node) = known.superseded_on(volume) {
+    let volume_state = state.volumes();
+    if let Some(node) = volume_state.superseded_on(volume) {
         let node = node_name(state, node);
         return Some(VolumeObstacle::Superseded { node });
     }
-    known.has_rival(volume).then(|| {
-        let holders = known
-            .copies(&volume.name)
-            .filter(|(_, copy)| copy.generation_of(volume).is_some());
-        let mut nodes: Vec<_> = holders.map(|(node, _)| node_name(state, node)).collect();
-        nodes.sort();
-        VolumeObstacle::Copies { nodes }
-    })
+    if !volume_state.has_rival(volume) {
+        return None;
+    }
+    let holders = volume_state
+        .copies(&volume.name)
+        .filter(|(_, copy)| copy.generation_of(volume).is_some());
+    let mut nodes: Vec<_> = holders.map(|(node, _)| node_name(state, node)).collect();
+    nodes.sort();
+    Some(VolumeObstacle::Copies { nodes })
 }
 
-/// Returns the conflict if the task has run with data of its own node under the volume's name, as
-/// it may while its mount has another scope.
+/// Returns an obstacle if the task has run on another node than the volume's, with that node's data of the same name.
+/// A task can do that while its mount has a scope that does not pin it.
 pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<VolumeObstacle> {
-    let (own, other) = volume
-        .node
-        .zip(task.node_id)
-        .filter(|(own, other)| own != other)?;
-    let has_data = volume.storage.is_some() || state.volumes().copy(&volume.name, other).is_some();
-    let pins = |one: &MountedVolume<'_>| one.name == volume.name && one.pinning == Pinning::Always;
-    let may_have_written =
-        |one: MountedVolume<'_>| pins(&one) || one.name == volume.name && one.mount.is_exclusive();
-    // The scope of a named volume is part of the task's own template.
-    let is_pinned_now = |service: &Service| {
-        of_slot(state, service, &service.template, task.slot).any(|one| pins(&one))
-    };
-    (has_data
-        && volume.provisional_for.is_none()
+    let volume_node = volume.node?;
+    let task_node = task.node_id?;
+    if volume_node == task_node {
+        return None;
+    }
+    let has_data =
+        volume.storage.is_some() || state.volumes().copy(&volume.name, task_node).is_some();
+    let has_run_since_pin = volume.provisional_for.is_none()
         && task.fence.0 > volume.since.0
-        && crate::services::predicates::has_started(task)
-        && state.node(other).is_some()
-        && of_task(state, task).any(may_have_written)
-        && state.service(task.service_id).is_some_and(is_pinned_now))
-    .then(|| {
-        let mut nodes = Vec::from([own, other].map(|node| node_name(state, node)));
-        nodes.sort();
-        VolumeObstacle::Copies { nodes }
-    })
+        && predicates::has_started(task);
+    if !has_data || !has_run_since_pin || state.node(task_node).is_none() {
+        return None;
+    }
+
+    // The scope of a named volume is part of the task's own template.
+    let may_have_written = of_task(state, task).any(|mounted| {
+        mounted.name == volume.name
+            && (mounted.pinning == Pinning::Always || mounted.mount.is_exclusive())
+    });
+    if !may_have_written {
+        return None;
+    }
+    let service = state.service(task.service_id)?;
+    let is_pinned_now = of_slot(state, service, &service.template, task.slot)
+        .any(|mounted| mounted.name == volume.name && mounted.pinning == Pinning::Always);
+    if !is_pinned_now {
+        return None;
+    }
+
+    let mut nodes = vec![node_name(state, volume_node), node_name(state, task_node)];
+    nodes.sort();
+    Some(VolumeObstacle::Copies { nodes })
 }
 
 /// Returns why no task can use the volume: its node is down or removed, its data is missing, or
@@ -401,8 +449,8 @@ pub fn obstacle(
     name: &str,
     users: &VolumeUsers<'_>,
 ) -> Option<VolumeObstacle> {
-    let known = state.volumes();
-    let pinned = known.get(name);
+    let volume_state = state.volumes();
+    let pinned = volume_state.get(name);
     if let Some(obstacle) = pinned.and_then(|volume| unknown_generation(state, volume)) {
         return Some(obstacle);
     }
@@ -427,7 +475,7 @@ pub fn obstacle(
             let rejection = FilterFailure::NodeDown;
             return Some(VolumeObstacle::Node { node, rejection });
         }
-        if known.is_missing(volume) {
+        if volume_state.is_missing(volume) {
             return Some(VolumeObstacle::Missing { node });
         }
     }
@@ -444,9 +492,9 @@ pub fn obstacle(
         return planned.cloned();
     }
     if matches!(planned, Some(VolumeObstacle::Copies { .. }))
-        || pinned.is_some_and(|volume| known.is_contested(volume))
+        || pinned.is_some_and(|volume| volume_state.is_contested(volume))
     {
-        let holders = known
+        let holders = volume_state
             .copies(name)
             .filter(|(_, copy)| copy.is_data())
             .filter_map(|(node, _)| node_names.get(&node));
@@ -454,47 +502,61 @@ pub fn obstacle(
         nodes.sort();
         return Some(VolumeObstacle::Copies { nodes });
     }
-    let is_wanted = pinned.is_some() || matches!(planned, Some(VolumeObstacle::Unreported { .. }));
-    unreported::obstacle(state, name).filter(|_| is_wanted)
+    let may_await_reports =
+        pinned.is_some() || matches!(planned, Some(VolumeObstacle::Unreported { .. }));
+    if !may_await_reports {
+        return None;
+    }
+    unreported::obstacle(state, name)
 }
 
 /// Returns the names of the volumes whose data would be lost with the node.
 #[must_use]
 pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
-    let known = state.volumes();
-    let is_there = |volume: &&Volume| {
-        let copy = known.copy(&volume.name, node);
-        volume.node == Some(node) && volume.content.has_data() && !known.is_missing(volume)
-            || copy
-                .and_then(|copy| copy.generation_of(volume))
-                .is_some_and(|found| volume.is_unknown(found))
-            || copy.is_some_and(|copy| copy.is_data() && copy.generation_of(volume).is_none())
-                && known.is_contested(volume)
-    };
-    let pinned = known
+    let pinned = state
+        .volumes()
         .pinned()
-        .filter(is_there)
+        .filter(|volume| has_pinned_data_on(state, volume, node))
         .map(|volume| Cow::from(&volume.name));
-    // No task has run with these since the upgrade, or they wait for a choice between their copies.
-    let mounted = state
+    let unpinned = state
         .services()
-        .flat_map(|service| of_service(state, service));
-    let unbound = mounted.filter(|one| {
-        let is_unique = |copy: VolumeCopy| {
-            let mut others = known.copies(&one.name).filter(|(at, _)| *at != node);
-            let has_twin = matches!(copy, VolumeCopy::Found(Some(_)))
-                && others.any(|(_, other)| other == copy);
-            copy.is_data() && !has_twin && !(copy.is_finding() && is_remote(state, one))
-        };
-        one.pinning == Pinning::Always
-            && known.get(&one.name).is_none()
-            && known.copy(&one.name, node).is_some_and(is_unique)
-    });
-    pinned
-        .chain(unbound.map(|mounted| mounted.name))
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect()
+        .flat_map(|service| of_service(state, service))
+        .filter(|mounted| has_unpinned_data_on(state, mounted, node))
+        .map(|mounted| mounted.name);
+    let names: BTreeSet<_> = pinned.chain(unpinned).collect();
+    names.into_iter().collect()
+}
+
+/// Returns whether the node has the volume's current data, or a copy that may be newer.
+fn has_pinned_data_on(state: &State, volume: &Volume, node: NodeId) -> bool {
+    let volume_state = state.volumes();
+    if volume.node == Some(node) && volume.content.has_data() && !volume_state.is_missing(volume) {
+        return true;
+    }
+    let Some(copy) = volume_state.copy(&volume.name, node) else {
+        return false;
+    };
+    match copy.generation_of(volume) {
+        Some(generation) => volume.is_unknown(generation),
+        None => copy.is_data() && volume_state.is_contested(volume),
+    }
+}
+
+/// Returns whether the node has data that no other node has, of a volume that is yet to be pinned. Either no task has
+/// run with such a volume since the upgrade, or it waits for a choice between its copies.
+fn has_unpinned_data_on(state: &State, mounted: &MountedVolume<'_>, node: NodeId) -> bool {
+    let volume_state = state.volumes();
+    if mounted.pinning != Pinning::Always || volume_state.get(&mounted.name).is_some() {
+        return false;
+    }
+    let Some(copy) = volume_state.copy(&mounted.name, node) else {
+        return false;
+    };
+    let has_identical_copy = matches!(copy, VolumeCopy::Found(Some(_)))
+        && volume_state
+            .copies(&mounted.name)
+            .any(|(other_node, other_copy)| other_node != node && other_copy == copy);
+    copy.is_data() && !has_identical_copy && !(copy.is_finding() && is_remote(state, mounted))
 }
 
 /// Returns the nodes whose volumes are unknown: they have been down since the upgrade or the last recovery.
@@ -510,8 +572,8 @@ pub fn silent_nodes(state: &State) -> impl Iterator<Item = NodeId> {
 pub fn has_slot_volumes(state: &State, service: &Service) -> bool {
     let names = |slot| {
         of_slot(state, service, &service.template, Slot::Number(slot))
-            .filter(|one| one.pinning == Pinning::Always)
-            .map(|one| one.name)
+            .filter(|mounted| mounted.pinning == Pinning::Always)
+            .map(|mounted| mounted.name)
     };
     !names(1).eq(names(2))
 }
@@ -519,10 +581,10 @@ pub fn has_slot_volumes(state: &State, service: &Service) -> bool {
 /// Returns whether some slot of the service would mount the volume, whatever its present scale.
 #[must_use]
 pub fn is_of_a_slot(state: &State, service: &Service, name: &str) -> bool {
-    let digits = name.split(|letter: char| !letter.is_ascii_digit());
-    // The slot may follow other digits.
-    let mut slots =
-        digits.flat_map(|digits| (0..digits.len()).filter_map(|from| digits[from..].parse().ok()));
+    // Each number in the name may be the slot. So may each suffix of a number, as the slot may follow other digits.
+    let numbers = name.split(|letter: char| !letter.is_ascii_digit());
+    let mut slots = numbers
+        .flat_map(|number| (0..number.len()).filter_map(|start| number[start..].parse().ok()));
     slots.any(|slot| {
         of_slot(state, service, &service.template, Slot::Number(slot))
             .any(|mounted| mounted.name == name)
@@ -532,19 +594,19 @@ pub fn is_of_a_slot(state: &State, service: &Service, name: &str) -> bool {
 /// Returns the hostname of a node, or its id if the hostname does not identify it.
 #[must_use]
 pub fn node_name(state: &State, id: NodeId) -> String {
-    let hostnames = || {
-        state
-            .nodes()
-            .filter_map(|node| Some((node.id, node.description.as_ref()?.hostname.as_str())))
+    let Some(description) = state.node(id).and_then(|node| node.description.as_ref()) else {
+        return id.to_string();
     };
-    let own = state
-        .node(id)
-        .and_then(|node| node.description.as_ref())
-        .map(|said| said.hostname.as_str());
-    let own = own.filter(|own| {
-        !own.is_empty() && !hostnames().any(|(other, name)| other != id && name == *own)
-    });
-    own.map_or_else(|| id.to_string(), str::to_owned)
+    let hostname = description.hostname.as_str();
+    let is_ambiguous = state
+        .nodes()
+        .filter(|node| node.id != id)
+        .filter_map(|node| node.description.as_ref())
+        .any(|description| description.hostname.as_str() == hostname);
+    if hostname.is_empty() || is_ambiguous {
+        return id.to_string();
+    }
+    hostname.to_owned()
 }
 
 /// Returns whether the nodes have reported that the mount's data is not on their own disks.

@@ -14,7 +14,8 @@ use crate::{
     rejection::Rejection, services::task_steps, state::State, volumes::image_volumes::only_task,
 };
 
-/// `volumes` has the names by their targets.
+/// Adds mounts of `volumes` to the task and its service, and to the specs that a rollback would return to. `volumes`
+/// maps each target to the name of its volume.
 pub(super) fn keep(
     state: &mut State,
     stamp: EntryStamp,
@@ -76,7 +77,7 @@ pub(super) fn keep(
     Ok(())
 }
 
-/// A rollback of the stack must find the data too.
+/// Adds the mounts to the service in each revision of its stack, because a rollback of the stack must find the data.
 fn add_to_revisions(state: &mut State, spec: &ServiceSpec, volumes: &BTreeMap<String, String>) {
     let Some(stack) = owner(&spec.labels).and_then(|name| state.stacks.rows.get_mut(name)) else {
         return;

@@ -1,4 +1,7 @@
-//! Commands about moves, backups and restores. [`crate::volumes::operations`] has their steps and invariants.
+//! Applies the commands about moves, backups, restores and verifications of volumes.
+//!
+//! [`crate::volumes::operations`] describes their steps and invariants. The leader decides on a state that may be
+//! outdated, so the conditions for a beginning or a step are checked here again, as far as the state shows them.
 
 mod stores;
 
@@ -46,14 +49,14 @@ pub(super) fn apply(
             done_bytes,
             total_bytes,
         } => {
-            let row = active_mut(state, *id)?;
-            row.done_bytes = *done_bytes;
-            row.total_bytes = *total_bytes;
-            row.progress_at = stamp.at;
+            let operation = active_mut(state, *id)?;
+            operation.done_bytes = *done_bytes;
+            operation.total_bytes = *total_bytes;
+            operation.progress_at = stamp.at;
         }
         OperationCommand::Fail { id, failure } => {
-            let row = active_mut(state, *id)?.clone();
-            finish(state, stamp.at, row, Some(failure.clone()), touched);
+            let operation = active_mut(state, *id)?.clone();
+            finish(state, stamp.at, operation, Some(failure.clone()), touched);
         }
         OperationCommand::Drain {
             id,
@@ -67,9 +70,10 @@ pub(super) fn apply(
             }
             return Ok(version);
         }
-        OperationCommand::ForgetCopy(copy) => {
-            state.operations_mut().left_behind.retain(|own| own != copy)
-        }
+        OperationCommand::ForgetCopy(copy) => state
+            .operations_mut()
+            .left_behind
+            .retain(|left_copy| left_copy != copy),
         // Tasks may wait for the decision about a store.
         OperationCommand::PutStore { store, is_update } => {
             stores::put(state, store, *is_update)?;
@@ -101,11 +105,11 @@ pub(super) fn apply(
 pub(crate) fn interrupt_operations(state: &mut State) {
     let operations = state.operations_mut();
     operations.left_behind.retain(|copy| copy.is_written);
-    for row in operations.active.clone() {
+    for operation in operations.active.clone() {
         finish(
             state,
-            row.step_at,
-            row,
+            operation.step_at,
+            operation,
             Some(OperationFailure::Interrupted),
             &mut TouchedObjects::default(),
         );
@@ -115,10 +119,11 @@ pub(crate) fn interrupt_operations(state: &mut State) {
 fn active_mut(state: &mut State, id: OperationId) -> Result<&mut VolumeOperation, OperationError> {
     let mut active = state.operations_mut().active.iter_mut();
     active
-        .find(|one| one.spec.id == id)
+        .find(|operation| operation.spec.id == id)
         .ok_or(OperationError::Stale)
 }
 
+/// Records whether the volumes of a drained node stay or move. It also forgets the drains of removed nodes.
 fn drain(
     state: &mut State,
     stamp: EntryStamp,
@@ -150,18 +155,18 @@ fn begin(
     stores::note_beginning(state, stamp.at, spec)?;
     for name in &spec.volumes {
         // Only a restore gets here beside another operation.
-        if let Some(other) = state.operations().of_volume(name).cloned() {
+        if let Some(running) = state.operations().of_volume(name).cloned() {
             finish(
                 state,
                 stamp.at,
-                other,
+                running,
                 Some(OperationFailure::Cancelled),
                 touched,
             );
         }
         // The target's empty volume must not count as a competing copy.
-        if let (OperationKind::Move { .. }, Some(volume)) =
-            (&spec.kind, state.volumes().get(name).cloned())
+        if matches!(spec.kind, OperationKind::Move { .. })
+            && let Some(volume) = state.volumes().get(name).cloned()
         {
             state.volumes_mut().put(Volume {
                 provisional_for: None,
@@ -170,11 +175,11 @@ fn begin(
             });
         }
     }
-    let rows = || spec.volumes.iter().map(|name| state.volumes().get(name));
-    let row = VolumeOperation {
+    let volumes = || spec.volumes.iter().map(|name| state.volumes().get(name));
+    let operation = VolumeOperation {
         spec: spec.clone(),
-        source: rows().find_map(|volume| volume?.node),
-        markers: rows().map(|volume| volume.map(Volume::marker)).collect(),
+        source: volumes().find_map(|volume| volume?.node),
+        markers: volumes().map(|volume| volume.map(Volume::marker)).collect(),
         started_at: stamp.at,
         step,
         step_at: stamp.at,
@@ -186,11 +191,12 @@ fn begin(
         output: StepOutput::default(),
         failure: None,
     };
-    events::of_operation(state, &row, Action::Start, &mut touched.events);
-    state.operations_mut().active.push(row);
+    events::of_operation(state, &operation, Action::Start, &mut touched.events);
+    state.operations_mut().active.push(operation);
     Ok(())
 }
 
+/// Completes `step`, and begins the next one. After the last step, it finishes the operation.
 fn advance(
     state: &mut State,
     stamp: EntryStamp,
@@ -199,86 +205,98 @@ fn advance(
     output: &StepOutput,
     touched: &mut TouchedObjects,
 ) -> Result<(), OperationError> {
-    let mut row = active_mut(state, id)?.clone();
-    let has_writer =
-        row.holds_volumes() && !row.spec.is_restore() && row.tasks(state).next().is_some();
-    let lacks_target = row
+    let mut operation = active_mut(state, id)?.clone();
+    let has_writer = operation.holds_volumes()
+        && !operation.spec.is_restore()
+        && operation.tasks(state).next().is_some();
+    let lacks_target = operation
         .spec
         .target()
         .is_some_and(|node| state.node(node).is_none());
     // A restore does not wait for a node that is down, which only the leader knows.
     let has_job = replay::operations_wait_for_jobs(state)
-        && !row.spec.is_restore()
-        && row.jobs_to_finish(state).next().is_some();
-    // The leader may have decided this beside another stop.
+        && !operation.spec.is_restore()
+        && operation.jobs_to_finish(state).next().is_some();
+    // The leader may have decided this step at the same time as another stop, which has used up a disruption budget.
     let must_wait =
-        has_job || crate::services::members::check_next_step(state, None, &row).is_err();
-    if row.step != step || !row.is_current(state) || has_writer || lacks_target || must_wait {
+        has_job || crate::services::members::check_next_step(state, None, &operation).is_err();
+    if operation.step != step
+        || !operation.is_current(state)
+        || has_writer
+        || lacks_target
+        || must_wait
+    {
         return Err(OperationError::Stale);
     }
-    row.output = StepOutput {
-        key: row.output.key.or_else(|| output.key.clone()),
-        backup: output
-            .backup
-            .clone()
-            .or(row.output.backup.filter(|_| row.spec.is_verification())),
+    // A verification keeps the backup that an earlier step has chosen.
+    let earlier_backup = if operation.spec.is_verification() {
+        operation.output.backup.take()
+    } else {
+        None
+    };
+    operation.output = StepOutput {
+        key: operation.output.key.or_else(|| output.key.clone()),
+        backup: output.backup.clone().or(earlier_backup),
         others: if step == OperationStep::Prepare {
             output.others.clone()
         } else {
-            row.output.others
+            operation.output.others
         },
-        expected_bytes: [row.output.expected_bytes, output.expected_bytes.clone()].concat(),
-        killed_tasks: [row.output.killed_tasks, output.killed_tasks.clone()].concat(),
+        expected_bytes: [
+            operation.output.expected_bytes,
+            output.expected_bytes.clone(),
+        ]
+        .concat(),
+        killed_tasks: [operation.output.killed_tasks, output.killed_tasks.clone()].concat(),
         ..output.clone()
     };
-    let Some(next) = row
+    let Some(next) = operation
         .spec
         .steps()
         .iter()
-        .skip_while(|own| **own != step)
+        .skip_while(|earlier| **earlier != step)
         .nth(1)
     else {
-        replace_volumes(state, stamp, &row, touched);
-        finish(state, stamp.at, row, None, touched);
+        replace_volumes(state, stamp, &operation, touched);
+        finish(state, stamp.at, operation, None, touched);
         return Ok(());
     };
     if *next == OperationStep::Start {
-        let run = verification::run_spec(state, &row)
-            .ok_or(OperationFailure::Changed)
-            .and_then(|spec| {
-                let created = service::create(state, stamp, row.run_id(), &spec, touched);
-                created.map_err(|why| OperationFailure::Job(why.to_string()))
-            });
-        if let Err(failure) = run {
-            finish(state, stamp.at, row, Some(failure), touched);
+        let created = match verification::run_spec(state, &operation) {
+            Some(spec) => service::create(state, stamp, operation.run_id(), &spec, touched)
+                .map_err(|rejection| OperationFailure::Job(rejection.to_string())),
+            None => Err(OperationFailure::Changed),
+        };
+        if let Err(failure) = created {
+            finish(state, stamp.at, operation, Some(failure), touched);
             return Ok(());
         }
     }
     if *next == OperationStep::Clean {
-        drop(service::remove(state, stamp, row.run_id(), touched));
+        drop(service::remove(state, stamp, operation.run_id(), touched));
     }
-    row.step = *next;
-    row.step_at = stamp.at;
-    row.deadline = stamp.at + next.timeout();
-    row.done_bytes = 0;
-    row.total_bytes = 0;
-    if *next == OperationStep::FinalCopy && row.output.is_direct {
-        row.deadline = stamp.at + OperationStep::Upload.timeout();
+    operation.step = *next;
+    operation.step_at = stamp.at;
+    operation.deadline = stamp.at + next.timeout();
+    operation.done_bytes = 0;
+    operation.total_bytes = 0;
+    if *next == OperationStep::FinalCopy && operation.output.is_direct {
+        operation.deadline = stamp.at + OperationStep::Upload.timeout();
     }
     if *next == OperationStep::Stop {
-        let grace = row
+        let grace = operation
             .tasks(state)
             .map(|task| task.template.spec.container.stop_grace_period)
             .max();
-        let active = row.tasks(state).filter(|task| task.is_active());
+        let active = operation.tasks(state).filter(|task| task.is_active());
         let services: BTreeSet<_> = active.map(|task| task.service_id).collect();
-        row.deadline = row.deadline + grace.unwrap_or_default();
-        row.stopped = Some((stamp.version(), services.into_iter().collect()));
+        operation.deadline = operation.deadline + grace.unwrap_or_default();
+        operation.stopped = Some((stamp.version(), services.into_iter().collect()));
     }
     if *next == OperationStep::Stop || step == OperationStep::FinalCopy {
         touched.every_service(state.services.keys().copied());
     }
-    *active_mut(state, id)? = row;
+    *active_mut(state, id)? = operation;
     Ok(())
 }
 
@@ -286,20 +304,31 @@ fn advance(
 fn replace_volumes(
     state: &mut State,
     stamp: EntryStamp,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     touched: &mut TouchedObjects,
 ) {
-    let target = row.spec.target();
-    let bits = row.spec.id.bits();
+    let target = operation.spec.target();
+    let bits = operation.spec.id.bits();
     if target.is_none() {
         return;
     }
-    for ((name, marker), at) in row.spec.volumes.iter().zip(&row.markers).zip(0..) {
-        let mut next =
-            volume::successor(state, stamp, VolumeId::from_bits(bits ^ at), name, target);
+    for ((name, marker), index) in operation
+        .spec
+        .volumes
+        .iter()
+        .zip(&operation.markers)
+        .zip(0..)
+    {
+        let mut next = volume::successor(
+            state,
+            stamp,
+            VolumeId::from_bits(bits ^ index),
+            name,
+            target,
+        );
         let is_latest = replay::tracks_copies_left_behind(state);
         let left = &mut state.operations_mut().left_behind;
-        if let Some((node, marker)) = row.reader().zip(*marker) {
+        if let Some((node, marker)) = operation.reader().zip(*marker) {
             left.push(LeftCopy {
                 name: name.clone(),
                 node,
@@ -332,19 +361,19 @@ fn return_to_source(
     id: OperationId,
     touched: &mut TouchedObjects,
 ) -> Result<(), OperationError> {
-    let row = state.operations().get(id).ok_or(OperationError::Stale)?;
-    let failure = returns::failure(state, row).ok_or(OperationError::Stale)?;
-    let row = row.clone();
-    for name in &row.spec.volumes {
-        let Some((Some(node), marker)) = state
-            .volumes()
-            .get(name)
-            .map(|volume| (volume.node, volume.marker()))
-        else {
+    let operation = state.operations().get(id).ok_or(OperationError::Stale)?;
+    let failure = returns::failure(state, operation).ok_or(OperationError::Stale)?;
+    let operation = operation.clone();
+    for name in &operation.spec.volumes {
+        let Some(moved) = state.volumes().get(name) else {
             continue;
         };
+        let Some(node) = moved.node else {
+            continue;
+        };
+        let marker = moved.marker();
         let left = &mut state.operations_mut().left_behind;
-        left.retain(|copy| copy.name != *name || !row.markers.contains(&Some(copy.marker)));
+        left.retain(|copy| copy.name != *name || !operation.markers.contains(&Some(copy.marker)));
         left.push(LeftCopy {
             name: name.clone(),
             node,
@@ -353,12 +382,12 @@ fn return_to_source(
             is_latest: false,
             is_written: false,
         });
-        let next = volume::successor(state, stamp, marker.id, name, row.source);
+        let next = volume::successor(state, stamp, marker.id, name, operation.source);
         volume::replace(
             state,
             stamp,
             next,
-            row.source,
+            operation.source,
             ExpectedContent::Existing,
             touched,
         );
@@ -366,30 +395,34 @@ fn return_to_source(
     state
         .operations_mut()
         .finished
-        .retain(|one| one.spec.id != id);
+        .retain(|finished| finished.spec.id != id);
     // The tasks may start at the source once more, whatever its availability.
-    let stopped = row
+    let stopped = operation
         .stopped
         .clone()
         .map(|(_, services)| (stamp.version(), services));
     finish(
         state,
         stamp.at,
-        VolumeOperation { stopped, ..row },
+        VolumeOperation {
+            stopped,
+            ..operation
+        },
         Some(failure),
         touched,
     );
     Ok(())
 }
 
+/// Ends the operation, records its result, and moves it to the finished ones. Its keys are dropped.
 fn finish(
     state: &mut State,
     at: Timestamp,
-    mut row: VolumeOperation,
+    mut operation: VolumeOperation,
     failure: Option<OperationFailure>,
     touched: &mut TouchedObjects,
 ) {
-    if row.holds_volumes() {
+    if operation.holds_volumes() {
         touched.every_service(state.services.keys().copied());
     }
     let (step, action) = if failure.is_some() {
@@ -397,23 +430,26 @@ fn finish(
     } else {
         (OperationStep::Done, Action::Complete)
     };
-    row.failure = failure;
-    row.output.key = None;
-    row.output
-        .others
-        .iter_mut()
-        .for_each(|other| other.key = None);
-    stores::note_result(state, &row);
-    row.step = step;
-    row.step_at = at;
-    events::of_operation(state, &row, action, &mut touched.events);
+    operation.failure = failure;
+    operation.output.key = None;
+    for repository in &mut operation.output.others {
+        repository.key = None;
+    }
+    stores::note_result(state, &operation);
+    operation.step = step;
+    operation.step_at = at;
+    events::of_operation(state, &operation, action, &mut touched.events);
     let operations = state.operations_mut();
-    operations.active.retain(|one| one.spec.id != row.spec.id);
-    operations.finished.push(row);
+    operations
+        .active
+        .retain(|active| active.spec.id != operation.spec.id);
+    operations.finished.push(operation);
     if operations.finished.len() > FINISHED_MAX {
-        // Drains and nodes need the failed ones for longer.
+        // Drains and nodes need the failed operations and those with a target for longer, so another one is dropped if
+        // the older half has one.
         let mut older = operations.finished.iter().take(FINISHED_MAX / 2);
-        let dropped = older.position(|one| one.failure.is_none() && one.spec.target().is_none());
+        let dropped = older
+            .position(|finished| finished.failure.is_none() && finished.spec.target().is_none());
         operations.finished.remove(dropped.unwrap_or_default());
     }
 }

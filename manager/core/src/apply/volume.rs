@@ -1,4 +1,9 @@
-//! Commands about pinned volumes, and their bindings to nodes.
+//! Applies the commands about pinned volumes, the nodes' reports of their copies, and the bindings of placed tasks.
+//!
+//! Invariants:
+//! - The generation of a volume never decreases.
+//! - When other data takes the place of a volume's data, the same command stops the tasks that have the former data.
+//! - A placement is rejected if one of its volumes has got another node since the plan was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,9 +38,9 @@ pub(super) fn apply(
             touch_all(state, touched);
         }
         VolumeCommand::Accept { names } => {
-            names
-                .iter()
-                .for_each(|name| state.volumes_mut().accept(name));
+            for name in names {
+                state.volumes_mut().accept(name);
+            }
             touch_all(state, touched);
         }
         VolumeCommand::NoteReturn { node } => {
@@ -50,12 +55,12 @@ pub(super) fn apply(
         }
         VolumeCommand::Report { node, changes } => {
             check_node(state, Some(*node))?;
-            report(state, stamp, *node, changes, touched);
+            apply_report(state, stamp, *node, changes, touched);
         }
         VolumeCommand::NoteAgent { node, is_earlier } => {
             check_node(state, Some(*node))?;
             let earlier = &mut state.volumes_mut().earlier_agents;
-            earlier.retain(|other| other != node);
+            earlier.retain(|agent| agent != node);
             earlier.extend(is_earlier.then_some(*node));
         }
         VolumeCommand::Create {
@@ -73,7 +78,7 @@ pub(super) fn apply(
                 Volume {
                     labels: labels.clone(),
                     node: *node,
-                    ..new(stamp, *id, name)
+                    ..new_volume(stamp, *id, name)
                 },
                 touched,
             );
@@ -119,7 +124,7 @@ pub(super) fn apply(
     Ok(stamp.version())
 }
 
-/// If a node of the original has changed over, this cluster is no rehearsal.
+/// Forgets the original of a restored cluster if the node was one of its nodes. This cluster has then replaced it.
 fn note_node_of_original(state: &mut State, node: NodeId, touched: &mut TouchedObjects) {
     let original = state.operations().original.as_ref();
     if original.is_some_and(|original| original.nodes.contains(&node)) {
@@ -128,12 +133,13 @@ fn note_node_of_original(state: &mut State, node: NodeId, touched: &mut TouchedO
     }
 }
 
+/// Makes the planner and the dispatcher check all services and nodes again.
 pub(super) fn touch_all(state: &State, touched: &mut TouchedObjects) {
     touched.every_service(state.services.keys().copied());
     touched.nodes.extend(state.nodes.keys());
 }
 
-/// Lets the tasks go on that have waited for the node since a recovery.
+/// Stops waiting for the node's first report after a recovery, and lets the planner check the tasks that have waited.
 pub(super) fn stop_awaiting(state: &mut State, node: NodeId, touched: &mut TouchedObjects) {
     if state.volumes().unreported().contains(&node) {
         state.volumes_mut().stop_awaiting(node);
@@ -142,11 +148,15 @@ pub(super) fn stop_awaiting(state: &mut State, node: NodeId, touched: &mut Touch
 }
 
 fn check_node(state: &State, node: Option<NodeId>) -> Result<(), Rejection> {
-    node.filter(|node| state.node(*node).is_none())
-        .map_or(Ok(()), |node| Err(Rejection::NoSuchNode(node)))
+    if let Some(node) = node
+        && state.node(node).is_none()
+    {
+        return Err(Rejection::NoSuchNode(node));
+    }
+    Ok(())
 }
 
-fn new(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
+fn new_volume(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
     Volume {
         id,
         name: name.to_owned(),
@@ -167,7 +177,7 @@ fn new(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
     }
 }
 
-/// Returns the row with its next generation. `id` is for a name that is not pinned yet.
+/// Returns the volume with its next generation. If the name is not pinned yet, it returns a new volume with `id`.
 pub(super) fn successor(
     state: &State,
     stamp: EntryStamp,
@@ -189,12 +199,13 @@ pub(super) fn successor(
             Volume {
                 generation: 1 + u64::from(has_others),
                 storage: volumes::host_storage::of(state, name),
-                ..new(stamp, id, name)
+                ..new_volume(stamp, id, name)
             }
         }
     }
 }
 
+/// Returns a generation that is later than all that the state knows or a node has reported.
 fn next_generation(state: &State, volume: &Volume) -> u64 {
     let reported = state
         .volumes()
@@ -206,6 +217,7 @@ fn next_generation(state: &State, volume: &Volume) -> u64 {
         .max(volume.next_generation)
 }
 
+/// Stores a volume, and records the events and the work that follow from the change.
 fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
     let before = state.volumes().get(&volume.name);
     events::of_volume(state, before, Some(&volume), &mut touched.events);
@@ -216,7 +228,8 @@ fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
             .into_iter()
             .chain(before.and_then(|before| before.node)),
     );
-    // In a state from before that, the volume would start empty once its node is removed, or on an earlier copy.
+    // A backup of the state from before this change is outdated. With it, the volume would start empty once its node is
+    // removed, or on an earlier copy.
     let gets_data = before.is_some_and(|before| {
         volume.content.has_data() && !before.content.has_data()
             || volume.generation != before.generation
@@ -236,22 +249,11 @@ pub(super) fn replace(
     content: ExpectedContent,
     touched: &mut TouchedObjects,
 ) {
-    let keeps_files = matches!(content, ExpectedContent::Existing | ExpectedContent::Marked);
-    let has_former_data = |task: &&Task| {
-        let mut mounted =
-            volumes::of_task(state, task).filter(|mounted| mounted.name == volume.name);
-        match task.node_id {
-            None => false,
-            Some(own) if Some(own) == node && keeps_files => false,
-            Some(own) => {
-                mounted.any(|mounted| mounted.pinning != Pinning::Never || Some(own) == node)
-            }
-        }
-    };
     let outdated: Vec<TaskId> = state
         .tasks()
-        .filter(|task| task.is_active())
-        .filter(has_former_data)
+        .filter(|task| {
+            task.is_active() && has_former_data(state, task, &volume.name, node, content)
+        })
         .map(|task| task.id)
         .collect();
     let volume = Volume {
@@ -276,7 +278,29 @@ pub(super) fn replace(
     touched.every_service(state.services.keys().copied());
 }
 
-fn report(
+/// Returns whether the task has data that is outdated once the volume `name` is on `node` with this content.
+fn has_former_data(
+    state: &State,
+    task: &Task,
+    name: &str,
+    node: Option<NodeId>,
+    content: ExpectedContent,
+) -> bool {
+    if task.node_id.is_none() {
+        return false;
+    }
+    let is_on_new_node = task.node_id == node;
+    let keeps_files = matches!(content, ExpectedContent::Existing | ExpectedContent::Marked);
+    if is_on_new_node && keeps_files {
+        return false;
+    }
+    volumes::of_task(state, task).any(|mounted| {
+        mounted.name == name && (mounted.pinning != Pinning::Never || is_on_new_node)
+    })
+}
+
+/// Records what a node has under the names of volumes, and updates the pinned volumes that this concerns.
+fn apply_report(
     state: &mut State,
     stamp: EntryStamp,
     node: NodeId,
@@ -284,19 +308,21 @@ fn report(
     touched: &mut TouchedObjects,
 ) {
     // A copy can make the tasks of another node wait, or let them go on.
-    let known = state.volumes();
-    let is_first = !known.is_surveyed(node);
-    let names = changes
-        .iter()
-        .map(|(name, _)| name.as_str())
-        .chain(is_first.then(|| known.names_on(node)).into_iter().flatten());
+    let volume_state = state.volumes();
+    let is_first = !volume_state.is_surveyed(node);
+    let names = changes.iter().map(|(name, _)| name.as_str()).chain(
+        is_first
+            .then(|| volume_state.names_on(node))
+            .into_iter()
+            .flatten(),
+    );
     touched
         .nodes
-        .extend(names.filter_map(|name| known.get(name)?.node));
+        .extend(names.filter_map(|name| volume_state.get(name)?.node));
     state.volumes_mut().note(node, changes);
     note_node_of_original(state, node, touched);
     for (name, copy) in changes {
-        // A running task has pinned the path before its node had looked at it.
+        // A running task may have pinned a path before its node inspected it. Shared storage loses that pin.
         let is_unmarked = |volume: &Volume| {
             volume.node == Some(node)
                 && volume.storage.is_some()
@@ -315,25 +341,23 @@ fn report(
             touched.every_service(state.services.keys().copied());
         }
         if let Some(copy) = copy {
-            follow(state, stamp, name, node, *copy, touched);
+            follow_copy(state, stamp, name, node, *copy, touched);
         }
         // This report may have shown that the volume's own copy is gone or superseded.
-        if let Some(volume) = state
-            .volumes()
-            .get(name)
-            .filter(|_| replay::detects_diverged_copies(state))
+        if replay::detects_diverged_copies(state)
+            && let Some(volume) = state.volumes().get(name)
             && let Some((node, copy)) = state
                 .volumes()
                 .copies(name)
                 .max_by_key(|(_, copy)| copy.generation_of(volume))
         {
-            follow(state, stamp, name, node, copy, touched);
+            follow_copy(state, stamp, name, node, copy, touched);
         }
     }
 }
 
-/// Takes a node's copy for the volume if it is the present generation, or a later one.
-fn follow(
+/// Makes a node's copy the data of the volume, if its marker has the present generation or a later one.
+fn follow_copy(
     state: &mut State,
     stamp: EntryStamp,
     name: &str,
@@ -341,21 +365,21 @@ fn follow(
     copy: VolumeCopy,
     touched: &mut TouchedObjects,
 ) {
-    let known = state.volumes();
-    let Some(mut volume) = known.get(name).cloned() else {
+    let volume_state = state.volumes();
+    let Some(mut volume) = volume_state.get(name).cloned() else {
         return;
     };
     let VolumeCopy::Marked(marker) = copy else {
-        // The copy that the volume has left was no rival after all.
-        let left = copy
+        // If the volume has left this copy's generation, the copy has turned out to be no rival.
+        let left_range = copy
             .generation_of(&volume)
             .map(|generation| generation..generation.saturating_add(1));
-        if let Some(at) = volume
+        if let Some(index) = volume
             .unknown_generations
             .iter()
-            .position(|range| Some(range) == left.as_ref())
+            .position(|range| Some(range) == left_range.as_ref())
         {
-            volume.unknown_generations.remove(at);
+            volume.unknown_generations.remove(index);
             state.volumes_mut().put(volume);
         }
         return;
@@ -363,20 +387,22 @@ fn follow(
     if marker.id != volume.id || marker.generation < volume.generation {
         return;
     }
-    let is_homeless = volume.node.is_none_or(|own| state.node(own).is_none());
-    if marker.generation > volume.generation || is_homeless {
+    let lacks_node = volume
+        .node
+        .is_none_or(|volume_node| state.node(volume_node).is_none());
+    if marker.generation > volume.generation || lacks_node {
         // The state was restored and is older than the disks, or the host has joined again.
         let may_have_diverged = replay::detects_diverged_copies(state)
-            && volume
-                .node
-                .is_some_and(|own| own != node && known.is_surveyed(own))
-            && known.is_present(&volume);
+            && volume.node.is_some_and(|volume_node| {
+                volume_node != node && volume_state.is_surveyed(volume_node)
+            })
+            && volume_state.is_present(&volume);
         if !may_have_diverged {
-            let is_unanswered = replay::detects_diverged_copies(state)
+            let may_have_later_writes = replay::detects_diverged_copies(state)
                 && marker.generation > volume.generation
-                && volume.node.is_some_and(|own| own != node)
-                && known.superseded_on(&volume).is_none();
-            if is_unanswered {
+                && volume.node.is_some_and(|volume_node| volume_node != node)
+                && volume_state.superseded_on(&volume).is_none();
+            if may_have_later_writes {
                 volume
                     .unknown_generations
                     .push(volume.generation..volume.generation + 1);
@@ -403,12 +429,12 @@ pub(super) fn check_bindings(
     node: NodeId,
     bindings: &[VolumeBinding],
 ) -> Result<(), Rejection> {
-    let rows = bindings
+    let pinned = bindings
         .iter()
         .filter_map(|binding| state.volumes().get(&binding.name));
-    let mut nodes = rows.filter_map(|volume| volumes::node_of(state, volume));
+    let mut nodes = pinned.filter_map(|volume| volumes::node_of(state, volume));
     let is_held = |binding: &VolumeBinding| state.operations().holds(&binding.name);
-    if nodes.all(|own| own == node) && !bindings.iter().any(is_held) {
+    if nodes.all(|volume_node| volume_node == node) && !bindings.iter().any(is_held) {
         Ok(())
     } else {
         Err(Rejection::VolumeMoved)
@@ -430,13 +456,13 @@ pub(super) fn bind(
             None => Volume {
                 labels: binding.labels.clone(),
                 storage: binding.storage.clone(),
-                ..new(stamp, binding.id, &binding.name)
+                ..new_volume(stamp, binding.id, &binding.name)
             },
         };
         if let Some(service) = binding
             .service
             .as_ref()
-            .filter(|one| !volume.services.contains(*one))
+            .filter(|user| !volume.services.contains(*user))
         {
             volume.services.insert(service.clone());
             touched.backup_labels = true;
@@ -491,21 +517,24 @@ pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObje
     }
 }
 
-/// Records that a task with another scope writes to a copy that a move has left behind. The row of that task goes with
-/// its service.
+/// Records that a task with another scope writes to a copy that a move has left behind. The copy must remember this,
+/// because the task's row is removed with its service.
 fn note_written_copies(state: &mut State, task: &Task) {
     if !replay::tracks_copies_left_behind(state) || state.operations().left_behind.is_empty() {
         return;
     }
-    let written = volumes::of_task(state, task).filter(|one| {
-        let volume = state.volumes().get(&one.name);
-        one.mount.is_exclusive()
+    let written = volumes::of_task(state, task).filter(|mounted| {
+        let volume = state.volumes().get(&mounted.name);
+        mounted.mount.is_exclusive()
             && volume.is_some_and(|volume| {
                 volume.node != task.node_id
                     && (task.fence.0 > volume.since.0 || task.holds_resources())
             })
     });
-    for name in written.map(|one| one.name.into_owned()).collect::<Vec<_>>() {
+    for name in written
+        .map(|mounted| mounted.name.into_owned())
+        .collect::<Vec<_>>()
+    {
         for copy in &mut state.operations_mut().left_behind {
             copy.is_written |= copy.name == name && Some(copy.node) == task.node_id;
         }

@@ -1,5 +1,8 @@
-//! Finds the node at which the pinned volumes of a slot keep its next task, and the volumes that its placement
-//! binds.
+//! Finds the node on which a slot's pinned volumes keep its next task, and the volumes that its placement binds.
+//!
+//! To *bind* a volume is to give it its node. The planner makes one [`Pins`] for each plan, which remembers the
+//! bindings of that plan, so two slots never bind one volume to different nodes. If the volumes of a slot lead to
+//! different nodes, or the node of one is in doubt, the task waits.
 //!
 //! An empty volume begins where the others of its [group](groups) are, if that node takes its task.
 
@@ -38,9 +41,9 @@ pub struct Pins<'a> {
     has_silent_node: OnceCell<bool>,
     groups: OnceCell<Groups>,
     sidecars: OnceCell<BTreeMap<String, Vec<Cow<'a, Service>>>>,
-    /// A binding may change which volume a path stands for in other services.
+    /// Whether this plan has bound a path. That may change which volume the path stands for in other services.
     pub(super) has_bound_path: bool,
-    /// They have not looked for the files of a new path.
+    /// The nodes that are down. They have not searched for the files of a new path.
     pub(super) down: Vec<NodeId>,
 }
 
@@ -49,8 +52,9 @@ pub struct Pins<'a> {
 enum VolumeLocation {
     /// The task uses whatever its node has under the name.
     Free,
-    /// As `Free`, but the task keeps to the copy that its slot has used.
+    /// Like `Free`, but the task stays with the copy that its slot has used on this node.
     OwnCopy(NodeId),
+    /// The volume is bound to this node.
     Bound(NodeId),
     /// The task binds the volume: at the node that has its data, or else anywhere.
     Unbound {
@@ -74,7 +78,8 @@ impl<'a> Pins<'a> {
         }
     }
 
-    /// Returns the only node for the slot's next task, with a volume that is there. `None` if any node will do.
+    /// Returns the only node for the slot's next task, with the name of a volume that is there. Returns `None` if any
+    /// node will do, and an error if the task has to wait.
     pub fn locate<'s>(
         &self,
         service: &'s Service,
@@ -84,7 +89,7 @@ impl<'a> Pins<'a> {
     where
         'a: 's,
     {
-        let mut found: Option<(Cow<'s, str>, NodeId)> = None;
+        let mut located: Option<(Cow<'s, str>, NodeId)> = None;
         let mut undecided = Vec::new();
         for mounted in self.mounted(service, template, slot) {
             let site = match self.site(service, slot, &mounted) {
@@ -103,12 +108,12 @@ impl<'a> Pins<'a> {
                     data: Some(node), ..
                 } => node,
             };
-            match &found {
-                None => found = Some((mounted.name, node)),
-                Some((_, same)) if *same == node => {}
-                Some((first, there)) => {
+            match &located {
+                None => located = Some((mounted.name, node)),
+                Some((_, located_node)) if *located_node == node => {}
+                Some((first, first_node)) => {
                     let other_node = node_name(self.state, node);
-                    let node = node_name(self.state, *there);
+                    let node = node_name(self.state, *first_node);
                     let other = mounted.name.into_owned();
                     return Err(waiting(
                         first,
@@ -123,14 +128,14 @@ impl<'a> Pins<'a> {
         }
         // The slot's other data decides between nodes that have files at a path.
         let is_decided = |name: &str| {
-            let copy = found
+            let copy = located
                 .as_ref()
                 .and_then(|(_, node)| self.state.volumes().copy(name, *node));
             copy.is_some_and(VolumeCopy::is_data)
         };
         match undecided.into_iter().find(|(name, _)| !is_decided(name)) {
             Some((name, obstacle)) => Err(waiting(&name, obstacle)),
-            None => Ok(found),
+            None => Ok(located),
         }
     }
 
@@ -140,13 +145,14 @@ impl<'a> Pins<'a> {
         service: &Service,
         slot: Slot,
     ) -> Option<(String, NodeId)> {
-        let all = self
+        if slot != Slot::Number(1) {
+            return None;
+        }
+        let by_owner = self
             .sidecars
             .get_or_init(|| volumes::sidecars::by_owner(self.state));
-        let own = all
-            .get(&service.spec.name)
-            .filter(|_| slot == Slot::Number(1))?;
-        own.iter().find_map(|sidecar| {
+        let sidecars = by_owner.get(&service.spec.name)?;
+        sidecars.iter().find_map(|sidecar| {
             let (name, node) = self.locate(sidecar, &sidecar.template, slot).ok()??;
             Some((name.into_owned(), node))
         })
@@ -165,8 +171,8 @@ impl<'a> Pins<'a> {
         names.find_map(|name| Some((name.as_str(), self.home_of(name)?)))
     }
 
-    /// Returns the template with the constraints of the other services that will need the volumes that its task binds.
-    /// `None` if they add nothing.
+    /// Returns the template plus the constraints of the other services that will need the volumes that its task binds.
+    /// Returns `None` if they add no constraint.
     pub(super) fn with_joint_constraints(
         &self,
         service: &Service,
@@ -176,18 +182,20 @@ impl<'a> Pins<'a> {
         let of_groups = self
             .groups_to_bind(service, template, slot)
             .flat_map(|group| &group.constraints);
-        let own = &template.spec.placement.constraints;
+        let present = &template.spec.placement.constraints;
         let added: Vec<_> = of_groups
-            .filter(|one| !own.contains(one))
+            .filter(|constraint| !present.contains(constraint))
             .cloned()
             .collect();
-        (!added.is_empty()).then(|| {
-            let mut joint = template.clone();
-            joint.spec.placement.constraints.extend(added);
-            joint
-        })
+        if added.is_empty() {
+            return None;
+        }
+        let mut joint = template.clone();
+        joint.spec.placement.constraints.extend(added);
+        Some(joint)
     }
 
+    /// Returns the groups of the volumes that the slot's next task binds.
     fn groups_to_bind(
         &self,
         service: &Service,
@@ -210,23 +218,24 @@ impl<'a> Pins<'a> {
         self.groups.get_or_init(|| Groups::of(self.state)).get(name)
     }
 
-    /// Returns the member that has a volume's data, or that the volume is bound to.
+    /// Returns the node that the volume is bound to, or else the only one that has its data. A node that has left the
+    /// cluster does not count.
     fn home_of(&self, name: &str) -> Option<NodeId> {
-        let known = self.state.volumes();
-        let mut holders = known.copies(name).filter(|(_, copy)| copy.is_data());
-        let node = match (self.bound.get(name), known.get(name)) {
+        let volume_state = self.state.volumes();
+        let mut holders = volume_state.copies(name).filter(|(_, copy)| copy.is_data());
+        let node = match (self.bound.get(name), volume_state.get(name)) {
             (Some(node), _) => Some(*node),
             (None, Some(volume)) => volume.node,
-            (None, None) => holders
-                .next()
-                .filter(|_| holders.next().is_none())
-                .map(|(node, _)| node),
+            (None, None) => {
+                let (node, _) = holders.next()?;
+                holders.next().is_none().then_some(node)
+            }
         };
         node.filter(|node| self.state.node(*node).is_some())
     }
 
-    /// Fails while a task of another service that has given up one of the volumes may write to it. A stack that is
-    /// deployed again must not start its database beside the one that still shuts down.
+    /// Fails while another service has given up one of the volumes, but one of its tasks may still write to it. A stack
+    /// that is deployed again must not start its database beside the one that is still shutting down.
     pub(super) fn check_writers(
         &self,
         service: &Service,
@@ -288,12 +297,12 @@ impl<'a> Pins<'a> {
                     self.bound.insert(mounted.name.to_string(), node);
                     let first = self.binding(service, task.id, index, &mounted);
                     self.has_bound_path |= first.service.is_some();
-                    let found = self.state.volumes().copy(&mounted.name, node);
+                    let copy = self.state.volumes().copy(&mounted.name, node);
                     bindings.push(VolumeBinding {
                         is_existing: data == Some(node)
-                            || matches!(found, Some(VolumeCopy::Found(_))),
+                            || matches!(copy, Some(VolumeCopy::Found(_))),
                         is_provisional,
-                        unsearched: self.unsearched(service, task.slot, &mounted, found),
+                        unsearched: self.unsearched(service, task.slot, &mounted, copy),
                         ..first
                     });
                 }
@@ -304,28 +313,14 @@ impl<'a> Pins<'a> {
 
     /// Returns the bindings for the volumes that a running task uses although they are not pinned yet.
     pub(super) fn bind_late(&mut self, service: &Service, task: &Task) -> Vec<VolumeBinding> {
-        let known = self.state.volumes();
-        let Some(node) = task
-            .node_id
-            .filter(|_| task.status.state == TaskState::Running && !known.is_unconfirmed())
-        else {
+        let Some(node) = task.node_id else {
             return Vec::new();
         };
+        if task.status.state != TaskState::Running || self.state.volumes().is_unconfirmed() {
+            return Vec::new();
+        }
         let mounted = self.mounted(service, &task.template, task.slot).enumerate();
-        let unpinned = mounted.filter(|(_, one)| {
-            one.pinning == Pinning::Always
-                && match known.get(&one.name) {
-                    Some(volume) => {
-                        volume.node == Some(node)
-                            && self
-                                .user(service, one)
-                                .is_some_and(|user| !volume.services.contains(user))
-                    }
-                    None => {
-                        !self.bound.contains_key(&*one.name) && !self.is_shared(one, || Some(node))
-                    }
-                }
-        });
+        let unpinned = mounted.filter(|(_, mounted)| self.lacks_binding(service, mounted, node));
         let late = |(index, mounted): (usize, MountedVolume<'_>)| VolumeBinding {
             is_existing: true,
             is_provisional: self.may_be_elsewhere(&mounted, node),
@@ -336,6 +331,24 @@ impl<'a> Pins<'a> {
         self.bound
             .extend(bindings.iter().map(|binding| (binding.name.clone(), node)));
         bindings
+    }
+
+    /// Returns whether a volume that a running task uses on `node` is yet to be pinned, or to record the service.
+    fn lacks_binding(&self, service: &Service, mounted: &MountedVolume<'_>, node: NodeId) -> bool {
+        if mounted.pinning != Pinning::Always {
+            return false;
+        }
+        match self.state.volumes().get(&mounted.name) {
+            Some(volume) => {
+                volume.node == Some(node)
+                    && self
+                        .recorded_user(service, mounted)
+                        .is_some_and(|user| !volume.services.contains(user))
+            }
+            None => {
+                !self.bound.contains_key(&*mounted.name) && !self.is_shared(mounted, || Some(node))
+            }
+        }
     }
 
     /// Returns whether the task writes to a volume that keeps the slot's next task on the same node.
@@ -356,6 +369,7 @@ impl<'a> Pins<'a> {
             .any(|next| is_here(&next) && is_written(&next.name))
     }
 
+    /// Returns the volumes of the slot that may pin its task.
     fn mounted<'s>(
         &self,
         service: &'s Service,
@@ -371,7 +385,11 @@ impl<'a> Pins<'a> {
     }
 
     /// Returns the name under which the volume of a bind mount records the service.
-    fn user<'s>(&'s self, service: &'s Service, mounted: &MountedVolume<'_>) -> Option<&'s String> {
+    fn recorded_user<'s>(
+        &'s self,
+        service: &'s Service,
+        mounted: &MountedVolume<'_>,
+    ) -> Option<&'s String> {
         matches!(mounted.storage, Some(HostStorage::Bind(_))).then(|| {
             &volumes::host_storage::principal(self.state, service)
                 .spec
@@ -379,7 +397,8 @@ impl<'a> Pins<'a> {
         })
     }
 
-    /// `index` distinguishes the volumes of one task.
+    /// Returns a binding of the volume as a new one. `index` is its position among the task's volumes, and makes its
+    /// id unique.
     fn binding(
         &self,
         service: &Service,
@@ -394,48 +413,52 @@ impl<'a> Pins<'a> {
             is_existing: false,
             is_provisional: false,
             storage: mounted.storage.clone(),
-            service: self.user(service, mounted).cloned(),
+            service: self.recorded_user(service, mounted).cloned(),
             unsearched: None,
         }
     }
 
+    /// Returns what the volume means for the node of the slot's next task, or why that task has to wait.
     fn site(
         &self,
         service: &Service,
         slot: Slot,
         mounted: &MountedVolume<'_>,
     ) -> Result<VolumeLocation, VolumeObstacle> {
-        let site = self.known_site(service, slot, mounted)?;
+        let site = self.reported_site(service, slot, mounted)?;
         // The scheduler has the better reason for a volume whose own node is down.
-        let is_clear = match &site {
+        let skips_wait = match &site {
             VolumeLocation::Free => true,
             VolumeLocation::Bound(node) => self.down.contains(node),
             VolumeLocation::OwnCopy(_) | VolumeLocation::Unbound { .. } => false,
         };
-        let obstacle = volumes::unreported::obstacle(self.state, &mounted.name);
-        obstacle.filter(|_| !is_clear).map_or(Ok(site), Err)
+        match volumes::unreported::obstacle(self.state, &mounted.name) {
+            Some(obstacle) if !skips_wait => Err(obstacle),
+            Some(_) | None => Ok(site),
+        }
     }
 
-    /// Returns the volume's place by the reports so far.
-    fn known_site(
+    /// Like [`Pins::site`], but does not wait for the nodes that have not reported since a recovery.
+    fn reported_site(
         &self,
         service: &Service,
         slot: Slot,
         mounted: &MountedVolume<'_>,
     ) -> Result<VolumeLocation, VolumeObstacle> {
-        let known = self.state.volumes();
+        let volume_state = self.state.volumes();
         let name = &*mounted.name;
-        let row = known.get(name);
-        if known.is_unconfirmed() && (row.is_some() || mounted.pinning == Pinning::Always) {
+        let pinned = volume_state.get(name);
+        if volume_state.is_unconfirmed() && (pinned.is_some() || mounted.pinning == Pinning::Always)
+        {
             return Err(VolumeObstacle::Unconfirmed);
         }
         if let Some(obstacle) =
-            row.and_then(|volume| volumes::unknown_generation(self.state, volume))
+            pinned.and_then(|volume| volumes::unknown_generation(self.state, volume))
         {
             return Err(obstacle);
         }
-        if let Some((volume, node)) =
-            row.and_then(|volume| Some((volume, volumes::node_of(self.state, volume)?)))
+        if let Some(volume) = pinned
+            && let Some(node) = volumes::node_of(self.state, volume)
         {
             return self.bound_site(service, slot, mounted, volume, node);
         }
@@ -444,13 +467,13 @@ impl<'a> Pins<'a> {
             if is_path(name)
                 && self
                     .last_node(service, slot, name)
-                    .is_some_and(|own| own != *node)
+                    .is_some_and(|last_node| last_node != *node)
             {
                 return Err(VolumeObstacle::Unconfirmed);
             }
             return Ok(VolumeLocation::Bound(*node));
         }
-        match row {
+        match pinned {
             Some(volume) if volume.content == ExpectedContent::Reset => {
                 Ok(VolumeLocation::Unbound {
                     data: None,
@@ -472,6 +495,7 @@ impl<'a> Pins<'a> {
         }
     }
 
+    /// Returns the location of a volume that the state has bound to `node`.
     fn bound_site(
         &self,
         service: &Service,
@@ -480,22 +504,22 @@ impl<'a> Pins<'a> {
         volume: &Volume,
         node: NodeId,
     ) -> Result<VolumeLocation, VolumeObstacle> {
-        let known = self.state.volumes();
+        let volume_state = self.state.volumes();
         // Other services may have used the name for data of their own. They go on as before until somebody chooses.
         if volume
             .provisional_for
             .as_ref()
             .is_some_and(|name| *name != service.spec.name)
-            && known.is_contested(volume)
+            && volume_state.is_contested(volume)
         {
             if mounted.pinning == Pinning::IfPinned {
                 return Ok(VolumeLocation::Free);
             }
-            if let Some(own) = self
+            if let Some(last_node) = self
                 .last_used(service, slot, &volume.name)
-                .filter(|own| *own != node)
+                .filter(|last_node| *last_node != node)
             {
-                return Ok(VolumeLocation::OwnCopy(own));
+                return Ok(VolumeLocation::OwnCopy(last_node));
             }
         }
         let mut tasks = self.state.tasks_of_slot(service.id, slot);
@@ -509,7 +533,7 @@ impl<'a> Pins<'a> {
                 .unwrap_or_else(|| node.to_string());
             return Err(VolumeObstacle::NodeRemoved { node });
         }
-        if known.is_missing(volume) {
+        if volume_state.is_missing(volume) {
             return Err(VolumeObstacle::Missing {
                 node: node_name(self.state, node),
             });
@@ -536,6 +560,7 @@ pub(super) fn waiting(name: &str, obstacle: VolumeObstacle) -> WaitingOn {
     }
 }
 
+/// Returns the labels with which the mount creates its volume.
 fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, String> {
     let mut labels = match &mounted.mount.source {
         MountSource::Volume { options, .. } => options.labels.clone(),
@@ -548,12 +573,8 @@ fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, St
         }
         MountSource::Tmpfs { .. } => BTreeMap::new(),
     };
-    labels.extend(
-        service
-            .spec
-            .labels
-            .get_key_value(STACK_LABEL)
-            .map(|(key, stack)| (key.clone(), stack.clone())),
-    );
+    if let Some(stack) = service.spec.labels.get(STACK_LABEL) {
+        labels.insert(STACK_LABEL.to_owned(), stack.clone());
+    }
     labels
 }

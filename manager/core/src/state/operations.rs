@@ -1,4 +1,6 @@
-//! Operations on volumes, backup stores, and what is known about the backups in them.
+//! The replicated rows of operations on volumes, the backup stores, and the records of the backups in them.
+//!
+//! Only `apply` changes them. [`crate::volumes::operations`] describes the steps of an operation and its invariants.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +37,7 @@ pub struct Operations {
     /// Set while a restored cluster keeps out of the way of its original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<OriginalCluster>,
-    /// Set once the last node knows them.
+    /// Set when the default backups begin, which is once all nodes have a version that knows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_backups: Option<DefaultBackups>,
 }
@@ -87,7 +89,7 @@ pub struct BackupStore {
     /// Name of a secret.
     pub credentials: Option<String>,
     pub password: SealedContent,
-    /// For the cluster's state, like `keep`.
+    /// The schedule of the backups of the cluster's state. `keep` is their retention.
     pub schedule: Schedule,
     pub keep: Retention,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -99,7 +101,7 @@ pub struct BackupStore {
     /// The directory below the URL that has the repositories, after a rotation of the keys.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key_directory: String,
-    /// It has the backups of the store with this name from before a rotation, and stays read-only.
+    /// Set if this store has the backups from before a rotation of the named store's keys. It stays read-only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
 }
@@ -119,12 +121,14 @@ impl BackupStore {
         muster_types::backup::key_generation(&self.key_directory).unwrap_or_default()
     }
 
+    /// Returns whether this cluster may write to the store and remove backups from it.
     #[must_use]
     pub fn is_own(&self) -> bool {
         !self.is_read_only && !self.is_inherited
     }
 }
 
+/// Something that has a schedule and a [`BackupRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BackupSubject {
     /// The cluster's state in the store with this name.
@@ -134,11 +138,13 @@ pub enum BackupSubject {
     Verification(String),
 }
 
+/// The schedule and the latest results of one [`BackupSubject`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BackupRecord {
     pub cursor: Option<ScheduleCursor>,
-    /// Beginning and store of the latest backup, and of the latest one that succeeded.
+    /// The beginning and the store of the latest backup.
     pub attempt: Option<(Timestamp, String)>,
+    /// The beginning and the store of the latest backup that succeeded.
     pub success: Option<(Timestamp, String)>,
     pub failure: Option<OperationFailure>,
     /// The first due time whose run has started, and that no success has followed.
@@ -153,7 +159,7 @@ pub struct BackupRecord {
     /// settings since.
     #[serde(rename = "was_deploying")]
     pub is_outdated: bool,
-    /// Of the latest verification that succeeded, by store.
+    /// The backup of the latest verification that succeeded, by store.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verified: BTreeMap<String, VerifiedBackup>,
     /// Id of a backup on which the command of a verification has failed since.
@@ -170,14 +176,15 @@ pub struct BackupRecord {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VerifiedBackup {
     pub id: String,
-    /// Until its checks had passed.
+    /// The time from the beginning of the verification until its checks had passed.
     pub duration: Duration,
 }
 
 impl Operations {
     #[must_use]
     pub fn get(&self, id: OperationId) -> Option<&VolumeOperation> {
-        self.newest_first().find(|one| one.spec.id == id)
+        self.newest_first()
+            .find(|operation| operation.spec.id == id)
     }
 
     pub fn newest_first(&self) -> impl Iterator<Item = &VolumeOperation> {
@@ -187,9 +194,12 @@ impl Operations {
     /// Returns the operation that is in progress for a volume.
     #[must_use]
     pub fn of_volume(&self, name: &str) -> Option<&VolumeOperation> {
-        self.active.iter().find(|one| one.spec.has_volume(name))
+        self.active
+            .iter()
+            .find(|operation| operation.spec.has_volume(name))
     }
 
+    /// Returns whether an operation keeps all tasks off the volume.
     #[must_use]
     pub fn holds(&self, name: &str) -> bool {
         self.of_volume(name)
@@ -264,13 +274,13 @@ impl Operations {
     /// Returns the stores that have this one's backups from before its rotations, the latest first.
     #[must_use]
     pub fn predecessors(&self, store: &str) -> Vec<&BackupStore> {
-        let mut all: Vec<_> = self
+        let mut predecessors: Vec<_> = self
             .stores
             .values()
-            .filter(|one| one.successor.as_deref() == Some(store))
+            .filter(|former| former.successor.as_deref() == Some(store))
             .collect();
-        all.sort_by_key(|one| std::cmp::Reverse(one.key_generation()));
-        all
+        predecessors.sort_by_key(|former| std::cmp::Reverse(former.key_generation()));
+        predecessors
     }
 
     /// Returns the cluster's store if it has only one, apart from its predecessors.
@@ -280,10 +290,11 @@ impl Operations {
             .stores
             .values()
             .filter(|store| store.successor.is_none());
-        present.next().filter(|_| present.next().is_none())
+        let store = present.next()?;
+        present.next().is_none().then_some(store)
     }
 
-    /// Adds a store's present repositories as its predecessor.
+    /// Keeps a store's present repositories as a read-only predecessor, when its keys are rotated.
     pub(crate) fn retire(&mut self, store: BackupStore) {
         /// Leaves room for the suffix.
         const NAME_CHARS: usize = 47;

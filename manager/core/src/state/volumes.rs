@@ -1,4 +1,7 @@
-//! Pinned volumes, and the named volumes that the nodes have reported.
+//! The pinned volumes, and the copies that the nodes have reported.
+//!
+//! A pinned volume says where its data should be, and a copy says what a node has. The queries here compare the two.
+//! Only `put` and `remove` may change a volume's node or content, because they keep the index `unmarked` in step.
 
 use muster_types::version::Version;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,12 +60,15 @@ impl Volumes {
 
     /// Returns the volumes of bind mounts with this source.
     pub fn at_path<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a Volume> {
-        let further = self.rows.range(format!("{path}@")..format!("{path}A"));
+        // Further volumes are named `PATH@SERVICE`, and `A` is the character after `@`.
+        let suffixed = self.rows.range(format!("{path}@")..format!("{path}A"));
         let rows = self
             .get(path)
             .into_iter()
-            .chain(further.map(|(_, row)| row));
-        rows.filter(move |row| matches!(&row.storage, Some(HostStorage::Bind(own)) if own == path))
+            .chain(suffixed.map(|(_, row)| row));
+        rows.filter(
+            move |row| matches!(&row.storage, Some(HostStorage::Bind(source)) if source == path),
+        )
     }
 
     /// Returns the names under which any node has a volume, in order.
@@ -85,13 +91,14 @@ impl Volumes {
 
     /// Returns the names of the volumes that a node has.
     pub fn names_on(&self, node: NodeId) -> impl Iterator<Item = &str> {
-        let there = self
+        let on_node = self
             .copies
             .iter()
             .filter(move |(_, copies)| copies.contains_key(&node));
-        there.map(|(name, _)| name.as_str())
+        on_node.map(|(name, _)| name.as_str())
     }
 
+    /// Returns whether the node has reported its volumes since the last recovery.
     #[must_use]
     pub fn is_surveyed(&self, node: NodeId) -> bool {
         self.surveyed.contains(&node)
@@ -116,20 +123,20 @@ impl Volumes {
 
     /// Returns the volumes for which the node has to write a marker.
     pub fn unmarked_on(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
-        let there = self
+        let on_node = self
             .unmarked
             .range((node, String::new())..)
-            .take_while(move |(own, _)| *own == node);
-        there.filter_map(|(_, name)| self.get(name))
+            .take_while(move |(unmarked_node, _)| *unmarked_node == node);
+        on_node.filter_map(|(_, name)| self.get(name))
     }
 
     /// Returns whether the volume's node has reported that its data is gone.
     #[must_use]
     pub fn is_missing(&self, volume: &Volume) -> bool {
-        let Some(node) = volume
-            .node
-            .filter(|_| volume.content == ExpectedContent::Marked)
-        else {
+        if volume.content != ExpectedContent::Marked {
+            return false;
+        }
+        let Some(node) = volume.node else {
             return false;
         };
         match self.copy(&volume.name, node) {
@@ -142,23 +149,23 @@ impl Volumes {
     /// Returns whether the latest report of the volume's node shows the present generation.
     #[must_use]
     pub fn is_present(&self, volume: &Volume) -> bool {
-        let own = volume.node.and_then(|node| self.copy(&volume.name, node));
-        own == Some(VolumeCopy::Marked(volume.marker())) || own == Some(VolumeCopy::Unreadable)
+        let copy = volume.node.and_then(|node| self.copy(&volume.name, node));
+        copy == Some(VolumeCopy::Marked(volume.marker())) || copy == Some(VolumeCopy::Unreadable)
     }
 
     /// Returns a node whose disk records a generation after the volume's.
     #[must_use]
     pub fn superseded_on(&self, volume: &Volume) -> Option<NodeId> {
         let mut copies = self.copies(&volume.name);
-        let found = copies.find(|(_, copy)| {
+        let superseded = copies.find(|(_, copy)| {
             matches!(copy, VolumeCopy::Superseded(_))
                 && copy.generation_of(volume) >= Some(volume.generation)
         });
-        found.map(|(node, _)| node)
+        superseded.map(|(node, _)| node)
     }
 
-    /// Returns whether a node has a generation that a restored state does not know, and that its
-    /// disk takes for the current one.
+    /// Returns whether a node has a generation that a restored state does not know, and that is not marked as
+    /// superseded on its disk.
     #[must_use]
     pub fn has_rival(&self, volume: &Volume) -> bool {
         self.copies(&volume.name).any(|(node, copy)| {
@@ -172,7 +179,7 @@ impl Volumes {
         })
     }
 
-    /// Returns the volumes of which the node has an earlier generation that its disk takes for the current one.
+    /// Returns the volumes of which the node has an earlier generation that is not marked as superseded on its disk.
     pub fn to_supersede_on(&self, node: NodeId) -> impl Iterator<Item = (&Volume, Marker)> {
         let replaced = self.pinned().filter(|volume| volume.generation > 1);
         replaced.filter_map(move |volume| {
@@ -189,20 +196,31 @@ impl Volumes {
     /// Returns whether other nodes have data under the volume's name, and nobody has chosen yet.
     #[must_use]
     pub fn is_contested(&self, volume: &Volume) -> bool {
-        let is_other = |(node, copy): (_, VolumeCopy)| {
-            let mut unsearched = volume.unsearched.iter();
-            (volume.provisional_for.is_some()
-                || unsearched.any(|all| all.has_other_files(node, copy)))
-                && Some(node) != volume.node
-                && copy != VolumeCopy::Marked(volume.marker())
-                && volume.storage.as_ref().is_none_or(|storage| {
-                    copy.is_data()
-                        && self
-                            .at_path(storage.path())
-                            .all(|other| other.node != Some(node))
-                })
+        self.copies(&volume.name)
+            .any(|(node, copy)| self.is_competing_copy(volume, node, copy))
+            || self.has_rival(volume)
+    }
+
+    /// Returns whether the node's copy might have been the right data when the volume was bound to another node.
+    fn is_competing_copy(&self, volume: &Volume, node: NodeId, copy: VolumeCopy) -> bool {
+        if Some(node) == volume.node || copy == VolumeCopy::Marked(volume.marker()) {
+            return false;
+        }
+        let was_unsearched = volume
+            .unsearched
+            .as_ref()
+            .is_some_and(|unsearched| unsearched.has_other_files(node, copy));
+        if volume.provisional_for.is_none() && !was_unsearched {
+            return false;
+        }
+        let Some(storage) = &volume.storage else {
+            return true;
         };
-        self.copies(&volume.name).any(is_other) || self.has_rival(volume)
+        // Files that belong to another volume at the same path do not compete.
+        copy.is_data()
+            && self
+                .at_path(storage.path())
+                .all(|neighbor| neighbor.node != Some(node))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -236,6 +254,7 @@ impl Volumes {
         Some(volume)
     }
 
+    /// Records a node's report. A change without a copy means that the node has nothing under that name.
     pub(crate) fn note(&mut self, node: NodeId, changes: &[(String, Option<VolumeCopy>)]) {
         self.surveyed.insert(node);
         for (name, copy) in changes {
@@ -253,6 +272,7 @@ impl Volumes {
         }
     }
 
+    /// Makes all volumes wait until these nodes have reported.
     pub(crate) fn expect_reports(&mut self, nodes: BTreeSet<NodeId>) {
         self.unreported = nodes;
         self.accepted.clear();
@@ -265,19 +285,20 @@ impl Volumes {
         }
     }
 
+    /// Exempts the volume from the wait for unreported nodes.
     pub(crate) fn accept(&mut self, name: &str) {
         if self.lacks_reports(name) {
             self.accepted.insert(name.to_owned());
         }
     }
 
-    /// Its volumes stay bound to the node.
+    /// Forgets the reports of a node that has left the cluster. Its volumes stay bound to it, and get its hostname.
     pub(crate) fn forget_node(&mut self, node: NodeId, hostname: Option<&str>) {
         self.surveyed.remove(&node);
         self.earlier_agents.remove(&node);
-        self.rows
-            .values_mut()
-            .for_each(|volume| volume.note_search(node, None));
+        for volume in self.rows.values_mut() {
+            volume.note_search(node, None);
+        }
         self.copies.retain(|_, copies| {
             copies.remove(&node);
             !copies.is_empty()
@@ -291,8 +312,9 @@ impl Volumes {
         }
     }
 
-    /// Prepares a recovered state for disks that are ahead of it. The next generations count
-    /// milliseconds, because the same state may have been recovered before.
+    /// Prepares a recovered state for disks that are ahead of it. Each volume skips the generations that may have been
+    /// issued since. The next one is at least the time in milliseconds, because the same state may have been recovered
+    /// before.
     pub(crate) fn recover(&mut self, at: Timestamp) {
         self.surveyed.clear();
         for volume in self.rows.values_mut() {

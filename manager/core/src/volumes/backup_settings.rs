@@ -1,11 +1,13 @@
-//! The backup settings of volumes, and the labels with which services write them.
+//! The backup settings of volumes, which come from the labels of services or from an admin's request.
 //!
-//! Labels come before an admin's settings. Without those, they outlive their service: only that
-//! service, its stack or the volume's stack withdraws them, by mounting the volume without any.
+//! Invariants:
+//! - Labels take precedence over an admin's settings. The admin's settings return when the labels go.
+//! - If no admin's settings exist, settings from labels outlive their service. Only that service, its stack or the
+//!   volume's stack can withdraw them, by mounting the volume without backup labels.
+//! - In the current log format `apply` parses no label, because managers with different parsers would reach different
+//!   states. Readers get the settings from [`all`], and the leader proposes to store them with [`changes`].
 //!
-//! `apply` parses no label, because managers with different parsers would reach different states. Readers get the
-//! settings from [`all`], and the leader proposes them with [`changes`]. The stored ones are what outlives a
-//! service, and what stays in effect if this version cannot read the labels.
+//! The stored settings matter when their service is gone, and when this version cannot read its labels.
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
@@ -28,14 +30,18 @@ use crate::{
 /// Maximum number of volumes in one command. Each has two sets of settings, with commands of up to 16 KiB.
 const CHANGES_MAX: usize = 8;
 
-fn labels(service: &Service) -> impl Iterator<Item = (&String, &String)> {
-    let all = service.spec.labels.iter();
-    all.filter(|(key, _)| key.starts_with(LABEL_PREFIX))
+fn backup_labels(service: &Service) -> impl Iterator<Item = (&String, &String)> {
+    service
+        .spec
+        .labels
+        .iter()
+        .filter(|(key, _)| key.starts_with(LABEL_PREFIX))
 }
 
+/// Returns a service whose backup labels name the store.
 pub(crate) fn service_with_store<'a>(state: &'a State, store: &str) -> Option<&'a Service> {
     state.services().find(|service| {
-        labels(service).any(|(key, value)| key.ends_with(".store") && value == store)
+        backup_labels(service).any(|(key, value)| key.ends_with(".store") && value == store)
     })
 }
 
@@ -48,12 +54,12 @@ pub struct LabelledPolicy<'a> {
     pub writes: bool,
 }
 
-/// Returns the volumes for which the service has labels, each with its name in them.
-fn labelled<'a>(
+/// Returns the volumes for which the service has backup labels, each with the name that those labels use for it.
+fn labelled_volumes<'a>(
     state: &'a State,
     service: &'a Service,
 ) -> impl Iterator<Item = (MountedVolume<'a>, &'a str)> {
-    let has_labels = labels(service).next().is_some();
+    let has_labels = backup_labels(service).next().is_some();
     let mounted = has_labels.then(|| volumes::of_service(state, service));
     mounted.into_iter().flatten().filter_map(|mounted| {
         let source = mounted.mount.data_source()?;
@@ -71,7 +77,7 @@ fn labelled<'a>(
 /// Returns the valid policies in the service's labels.
 #[must_use]
 pub fn in_labels<'a>(state: &'a State, service: &'a Service) -> Vec<LabelledPolicy<'a>> {
-    let found = labelled(state, service).filter_map(|(mounted, source)| {
+    let policies = labelled_volumes(state, service).filter_map(|(mounted, source)| {
         Some(LabelledPolicy {
             policy: BackupPolicy::from_labels(&service.spec.labels, source).ok()??,
             writes: !mounted.mount.read_only,
@@ -79,13 +85,13 @@ pub fn in_labels<'a>(state: &'a State, service: &'a Service) -> Vec<LabelledPoli
             service,
         })
     });
-    found.collect()
+    policies.collect()
 }
 
-/// Returns whether the service has labels for the volume. Format 16 counts only those that it can read.
+/// Returns whether the service has backup labels for the volume. In log format 16, only valid labels count.
 fn has_labels(state: &State, service: &Service, volume: &str) -> bool {
     if state.uses_current_format() {
-        labelled(state, service).any(|(mounted, _)| mounted.name == volume)
+        labelled_volumes(state, service).any(|(mounted, _)| mounted.name == volume)
     } else {
         let policies = in_labels(state, service);
         policies.iter().any(|policy| policy.volume == volume)
@@ -105,7 +111,7 @@ pub fn all(state: &State) -> BTreeMap<String, BackupSettings> {
     with_services(state, &services)
 }
 
-/// Returns the settings that `apply` knows.
+/// Returns the settings that `apply` may use. They are the stored ones, unless the log is too old to store any.
 pub(crate) fn stored(state: &State) -> BTreeMap<String, BackupSettings> {
     if !replay::stores_backup_settings(state) {
         return all(state);
@@ -116,46 +122,14 @@ pub(crate) fn stored(state: &State) -> BTreeMap<String, BackupSettings> {
         .collect()
 }
 
-/// Returns the settings that the volumes have with these services. If several have labels for a
-/// volume, those of its stack come first, and among them one that writes to it and is no job.
+/// Returns the settings that the volumes would have if these were all services.
 #[must_use]
 pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, BackupSettings> {
-    let labelled = services
-        .iter()
-        .flat_map(|service| in_labels(state, service));
-    let mut ranked: Vec<_> = labelled
-        .filter_map(|one| {
-            let volume = state.volumes().get(&one.volume)?;
-            let spec = &one.service.spec;
-            let is_foreign = owner(&volume.labels) != owner(&spec.labels);
-            Some((
-                (is_foreign, spec.mode.is_job(), !one.writes, &spec.name),
-                one,
-            ))
-        })
-        .collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
-    let mut all = BTreeMap::new();
-    for (_, one) in ranked {
-        let stored = state
-            .volumes()
-            .get(&one.volume)
-            .and_then(|volume| volume.backup.as_ref());
-        let admins = stored.and_then(of_admin);
-        // Labels without a store need no grant, so they decline only the default.
-        if let Some(admins) = admins.clone().filter(|_| one.policy.store.is_empty()) {
-            all.entry(one.volume).or_insert(admins);
-            continue;
-        }
-        all.entry(one.volume).or_insert_with(|| BackupSettings {
-            replaced: admins.map(Box::new),
-            policy: one.policy,
-            source: SettingsSource::Labels {
-                service: one.service.spec.name.clone(),
-                stack: owner(&one.service.spec.labels).map(str::to_owned),
-            },
-            is_paused: false,
-        });
+    let mut settings = BTreeMap::new();
+    for labelled in by_precedence(state, services) {
+        settings
+            .entry(labelled.volume.clone())
+            .or_insert_with(|| settings_from_labels(state, labelled));
     }
     let users = LazyCell::new(|| {
         let mut users: BTreeMap<_, Vec<&Service>> = BTreeMap::new();
@@ -167,21 +141,61 @@ pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, B
         users
     });
     for volume in state.volumes().pinned() {
-        if volume.backup.is_some()
-            && !all.contains_key(&volume.name)
-            && let Some(kept) = kept(
-                state,
-                volume,
-                users.get(volume.name.as_str()).map_or(&[], Vec::as_slice),
-            )
-        {
-            all.insert(volume.name.clone(), kept);
+        if volume.backup.is_none() || settings.contains_key(&volume.name) {
+            continue;
+        }
+        let volume_users: &[&Service] = users.get(volume.name.as_str()).map_or(&[], Vec::as_slice);
+        if let Some(remaining) = remaining_settings(state, volume, volume_users) {
+            settings.insert(volume.name.clone(), remaining);
         }
     }
-    all
+    settings
 }
 
-fn of_admin(stored: &BackupSettings) -> Option<BackupSettings> {
+/// Returns the policies that the services have for pinned volumes, in the order of their precedence.
+///
+/// Services of the volume's own stack come first. Within that, other services come before jobs, and then writers
+/// before readers. The name of the service breaks a tie.
+fn by_precedence<'a>(state: &'a State, services: &[&'a Service]) -> Vec<LabelledPolicy<'a>> {
+    let mut ranked = Vec::new();
+    for &service in services {
+        let spec = &service.spec;
+        for labelled in in_labels(state, service) {
+            let Some(volume) = state.volumes().get(&labelled.volume) else {
+                continue;
+            };
+            let is_foreign = owner(&volume.labels) != owner(&spec.labels);
+            let rank = (is_foreign, spec.mode.is_job(), !labelled.writes, &spec.name);
+            ranked.push((rank, labelled));
+        }
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, labelled)| labelled).collect()
+}
+
+/// Returns the settings of a volume for which this policy has precedence.
+fn settings_from_labels(state: &State, labelled: LabelledPolicy<'_>) -> BackupSettings {
+    let stored = state
+        .volumes()
+        .get(&labelled.volume)
+        .and_then(|volume| volume.backup.as_ref());
+    match stored.and_then(admin_settings) {
+        // Labels without a store need no grant. So they may decline the default backups, but not those of an admin.
+        Some(settings) if labelled.policy.store.is_empty() => settings,
+        replaced => BackupSettings {
+            replaced: replaced.map(Box::new),
+            policy: labelled.policy,
+            source: SettingsSource::Labels {
+                service: labelled.service.spec.name.clone(),
+                stack: owner(&labelled.service.spec.labels).map(str::to_owned),
+            },
+            is_paused: false,
+        },
+    }
+}
+
+/// Returns the settings that an admin has requested, even if labels have replaced them.
+fn admin_settings(stored: &BackupSettings) -> Option<BackupSettings> {
     match stored.source {
         SettingsSource::Request { .. } => Some(stored.clone()),
         SettingsSource::Labels { .. } | SettingsSource::Default => {
@@ -191,7 +205,11 @@ fn of_admin(stored: &BackupSettings) -> Option<BackupSettings> {
 }
 
 /// Returns what remains of the volume's settings if its users have no valid labels for it.
-fn kept(state: &State, volume: &Volume, users: &[&Service]) -> Option<BackupSettings> {
+fn remaining_settings(
+    state: &State,
+    volume: &Volume,
+    users: &[&Service],
+) -> Option<BackupSettings> {
     let stored = volume.backup.clone()?;
     if users
         .iter()
@@ -199,28 +217,33 @@ fn kept(state: &State, volume: &Volume, users: &[&Service]) -> Option<BackupSett
     {
         return Some(stored);
     }
-    let (SettingsSource::Labels { service, stack }, None) = (&stored.source, &stored.replaced)
-    else {
-        return of_admin(&stored);
+    if stored.replaced.is_some() {
+        return admin_settings(&stored);
+    }
+    let SettingsSource::Labels { service, stack } = &stored.source else {
+        return admin_settings(&stored);
     };
-    let withdraws = |Service { spec, .. }: &Service| {
-        let own = owner(&spec.labels);
-        spec.name == *service
-            || own.is_some()
-                && !spec.mode.is_job()
-                && [stack.as_deref(), owner(&volume.labels)].contains(&own)
-    };
-    let is_withdrawn = users.iter().any(|user| withdraws(user));
-    (!is_withdrawn).then_some(BackupSettings {
+    for user in users {
+        let user_stack = owner(&user.spec.labels);
+        let acts_for_stack = user_stack.is_some()
+            && !user.spec.mode.is_job()
+            && (user_stack == stack.as_deref() || user_stack == owner(&volume.labels));
+        if user.spec.name == *service || acts_for_stack {
+            // This user may withdraw the settings, and it mounts the volume without labels.
+            return None;
+        }
+    }
+    Some(BackupSettings {
         is_paused: users.is_empty() || matches!(stored.policy.method, BackupMethod::Command(_)),
         ..stored
     })
 }
 
+/// Returns a change for each pinned volume whose stored settings are not its present ones.
 fn differences(state: &State) -> Vec<SettingsChange> {
-    let mut all = all(state);
+    let mut present = all(state);
     let changes = state.volumes().pinned().filter_map(|volume| {
-        let after = all.remove(&volume.name);
+        let after = present.remove(&volume.name);
         (after != volume.backup).then(|| SettingsChange {
             volume: volume.name.clone(),
             before: volume.backup.clone(),

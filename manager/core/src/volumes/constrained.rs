@@ -1,3 +1,5 @@
+//! Placement constraints that conflict with the node of a volume.
+//!
 //! Finds the services whose placement constraints keep a volume from a node.
 
 use std::collections::BTreeSet;
@@ -28,11 +30,11 @@ pub fn excluding<'a>(
         constraints::check(&service.template, node).is_err()
             && distinct_slots(service)
                 .flat_map(|slot| of_slot(state, service, &service.template, slot))
-                .any(|one| one.name == name && one.pinning != Pinning::Never)
+                .any(|mounted| mounted.name == name && mounted.pinning != Pinning::Never)
     })
 }
 
-/// Returns the services that together exclude all active nodes that are up, or none if a node is left.
+/// Returns the services that together exclude all active nodes that are up. The list is empty if some node remains.
 pub(crate) fn excluding_all(
     state: &State,
     down: &BTreeSet<NodeId>,

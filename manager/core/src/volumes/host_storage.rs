@@ -1,4 +1,4 @@
-//! Which volume of the cluster a bind mount stands for, and where on their hosts such volumes are.
+//! Maps bind mounts to volumes of the cluster, and such volumes to their paths or devices on the hosts.
 //!
 //! The volume of a bind mount has the path as its name, so services that mount one path run together. But one path can
 //! also hold unrelated data on several hosts, of services whose constraints or history keep them apart. Each further
@@ -33,65 +33,92 @@ pub(crate) fn principal<'a>(state: &'a State, service: &'a Service) -> &'a Servi
 
 /// Returns the name of the volume that the service has at this path, or would get.
 pub(super) fn name_for_service(state: &State, service: &Service, path: &str) -> String {
-    let known = state.volumes();
+    let volume_state = state.volumes();
     let service = principal(state, service);
     let name = &service.spec.name;
-    if let Some(own) = known.at_path(path).find(|row| row.services.contains(name)) {
-        return own.name.clone();
+    if let Some(volume) = volume_state
+        .at_path(path)
+        .find(|volume| volume.services.contains(name))
+    {
+        return volume.name.clone();
     }
-    // A single reader joins the writer. Several may not fit on its node.
-    let has_replicas = matches!(service.spec.mode, Mode::Replicated { replicas: 2.. });
-    let has_used = |task: &&Task| {
-        has_started(task)
-            && task.template.spec.container.mounts.iter().any(|mount| {
-                (mount.is_exclusive() || has_replicas)
-                    && mount.data_source().is_some_and(|source| {
-                        predicates::with_values(state, task, |values| {
-                            plain_path(&values.fill(source)) == path
-                        })
-                    })
-            })
-    };
-    let suits = |node: NodeId| {
-        let used = || state.tasks_of_service(service.id).filter(has_used);
-        let latest = || used().max_by_key(|task| (task.created_at, task.id));
-        !used().any(|task| task.is_active() && task.node_id != Some(node))
-            && match (latest(), state.node(node)) {
-                (Some(task), _) => task.node_id == Some(node),
-                (None, Some(node)) => constraints::check(&service.template, node).is_ok(),
-                (None, None) => true,
-            }
-    };
-    match known.at_path(path).find(|row| row.node.is_none_or(suits)) {
-        Some(row) => row.name.clone(),
-        None if known.get(path).is_none() => path.to_owned(),
+    let joinable = volume_state.at_path(path).find(|volume| {
+        volume
+            .node
+            .is_none_or(|node| can_join_on(state, service, path, node))
+    });
+    match joinable {
+        Some(volume) => volume.name.clone(),
+        None if volume_state.get(path).is_none() => path.to_owned(),
         None => format!("{path}@{name}"),
     }
 }
 
-/// The same for a task, whose service may be gone.
+/// Returns whether the service can share the volume that `node` has at this path.
+///
+/// A service that has used the path can do so only on the node where it did. For any other, its constraints decide.
+fn can_join_on(state: &State, service: &Service, path: &str, node: NodeId) -> bool {
+    let users: Vec<&Task> = state
+        .tasks_of_service(service.id)
+        .filter(|task| has_used_path(state, service, task, path))
+        .collect();
+    if users
+        .iter()
+        .any(|task| task.is_active() && task.node_id != Some(node))
+    {
+        return false;
+    }
+    match users.iter().max_by_key(|task| (task.created_at, task.id)) {
+        Some(latest) => latest.node_id == Some(node),
+        None => state
+            .node(node)
+            .is_none_or(|node| constraints::check(&service.template, node).is_ok()),
+    }
+}
+
+/// Returns whether the task has used the path in a way that ties its service to the task's node.
+fn has_used_path(state: &State, service: &Service, task: &Task, path: &str) -> bool {
+    if !has_started(task) {
+        return false;
+    }
+    // A single reader joins the writer. Several readers may not fit on the writer's node.
+    let has_replicas = matches!(service.spec.mode, Mode::Replicated { replicas: 2.. });
+    let mounts = task.template.spec.container.mounts.iter();
+    let mut sources = mounts
+        .filter(|mount| mount.is_exclusive() || has_replicas)
+        .filter_map(|mount| mount.data_source());
+    sources.any(|source| {
+        predicates::with_values(state, task, |values| {
+            plain_path(&values.fill(source)) == path
+        })
+    })
+}
+
+/// Returns the name of the volume that a task has at this path. The task's service may be gone.
 pub(super) fn name_for_task(state: &State, task: &Task, path: &str) -> String {
     if let Some(service) = state.service(task.service_id) {
         return name_for_service(state, service, path);
     }
-    let mut rows = state.volumes().at_path(path);
-    rows.find(|row| row.node == task.node_id)
-        .map_or(path, |row| &row.name)
+    let mut volumes = state.volumes().at_path(path);
+    volumes
+        .find(|volume| volume.node == task.node_id)
+        .map_or(path, |volume| &volume.name)
         .to_owned()
 }
 
 /// Returns the storage of all pinned volumes, and of those that a service or a deployment will pin.
 #[must_use]
 pub fn all(state: &State) -> BTreeMap<String, HostStorage> {
-    let known = state.volumes();
+    let volume_state = state.volumes();
     let services = upcoming(state);
-    let mut all: BTreeMap<_, _> = services
+    let mut storages: BTreeMap<_, _> = services
         .iter()
         .flat_map(|service| to_pin(state, service))
         .collect();
-    let rows = known.pinned();
-    all.extend(rows.filter_map(|row| Some((row.name.clone(), row.storage.clone()?))));
-    all
+    let volumes = volume_state.pinned();
+    storages
+        .extend(volumes.filter_map(|volume| Some((volume.name.clone(), volume.storage.clone()?))));
+    storages
 }
 
 /// Returns the storage that the service's tasks will pin.
@@ -100,15 +127,17 @@ pub fn to_pin<'a>(
     service: &'a Service,
 ) -> impl Iterator<Item = (String, HostStorage)> {
     of_service(state, service)
-        .filter(|one| one.pinning == Pinning::Always && state.volumes().get(&one.name).is_none())
-        .filter_map(|one| Some((one.name.into_owned(), one.storage?)))
+        .filter(|mounted| {
+            mounted.pinning == Pinning::Always && state.volumes().get(&mounted.name).is_none()
+        })
+        .filter_map(|mounted| Some((mounted.name.into_owned(), mounted.storage?)))
 }
 
 /// Returns the storage of one volume of [`all`].
 #[must_use]
 pub fn of(state: &State, name: &str) -> Option<HostStorage> {
     match state.volumes().get(name) {
-        Some(row) => row.storage.clone(),
+        Some(volume) => volume.storage.clone(),
         None if replay::pins_host_storage(state) => all(state).remove(name),
         None => None,
     }
@@ -121,12 +150,12 @@ pub fn overlapping<'a>(
     storage: &'a HostStorage,
     node: NodeId,
 ) -> impl Iterator<Item = &'a Volume> {
-    state.volumes().pinned().filter(move |other| {
-        other.name != name
-            && other.node == Some(node)
-            && other
+    state.volumes().pinned().filter(move |volume| {
+        volume.name != name
+            && volume.node == Some(node)
+            && volume
                 .storage
                 .as_ref()
-                .is_some_and(|own| own.overlaps(storage))
+                .is_some_and(|other_storage| other_storage.overlaps(storage))
     })
 }

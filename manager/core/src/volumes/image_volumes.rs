@@ -1,8 +1,8 @@
 //! Finds the running tasks that may have data in a `VOLUME` of their image, or in a mount without a name.
 //!
-//! Admission gives a single replica a volume for that data. A service lacks one if it is from before the upgrade, or if
-//! its image could not be read then. Its node knows, and keeps the data where it is. The service then gets the mount
-//! while its task runs on.
+//! Admission gives a service with a single replica a volume for that data. A service lacks that volume if it was
+//! created before the upgrade, or if its image could not be read at admission. The task's node is then asked where the
+//! data is. The data stays in place, and the service gets the mount without a restart of its task.
 
 use muster_types::{service::Service, task::Task, task_state::TaskState};
 

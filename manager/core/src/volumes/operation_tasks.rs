@@ -1,4 +1,7 @@
 //! The tasks that an operation on volumes stops, waits for and starts again.
+//!
+//! The operation's driver, the planner and `apply` derive these tasks from the state, so they agree on them. An
+//! operation records only the services whose tasks it has stopped, and the version of the state at that time.
 
 use muster_types::{
     id::NodeId,
@@ -6,6 +9,7 @@ use muster_types::{
     service::Service,
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
+    version::Version,
     volume::Pinning,
 };
 
@@ -33,60 +37,65 @@ impl VolumeOperation {
 
     /// Returns the tasks of jobs and single runs that have to finish before the next step, which stops the tasks.
     pub fn jobs_to_finish<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
-        let tasks = self
-            .stops_next()
-            .then(|| self.tasks(state))
+        let tasks = self.stops_next().then(|| self.tasks(state));
+        tasks
             .into_iter()
-            .flatten();
+            .flatten()
+            .filter(move |task| self.must_finish_first(state, task))
+    }
+
+    /// Returns whether the task belongs to a job that the operation must not interrupt.
+    fn must_finish_first(&self, state: &State, task: &Task) -> bool {
+        let Some(service) = state.service(task.service_id) else {
+            return false;
+        };
+        if !service.spec.mode.is_job() || task.desired != DesiredState::Running {
+            return false;
+        }
+        // A move waits for each single run, even for one that only reads.
         let is_move = matches!(self.spec.kind, OperationKind::Move { .. });
-        tasks.filter(move |task| {
-            let service = state.service(task.service_id);
-            let job = service.filter(|service| service.spec.mode.is_job());
-            task.desired == DesiredState::Running
-                && job.is_some_and(|job| {
-                    // A drain waits for each run, also for one that only reads.
-                    volumes::of_task(state, task).any(|one| {
-                        self.spec.has_volume(&one.name)
-                            && (one.mount.is_exclusive() || is_move && predicates::is_run(job))
-                    })
-                })
+        let awaits_reader = is_move && predicates::is_run(service);
+        volumes::of_task(state, task).any(|mounted| {
+            self.spec.has_volume(&mounted.name) && (mounted.mount.is_exclusive() || awaits_reader)
         })
     }
 
     /// Returns the successors of the stopped tasks, in the slots in which none has been ready yet.
     pub fn starting_tasks<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
         self.stopped.iter().flat_map(move |(version, services)| {
-            let has_run = |task: &Task| {
-                task.fence.0 > version.0
-                    && (task.status.running_at.is_some()
-                        || task.status.state == TaskState::Complete)
-            };
             services
                 .iter()
                 .flat_map(|id| state.tasks_of_service(*id))
-                .filter(move |task| {
-                    task.desired <= DesiredState::Running
-                        && volumes::of_task(state, task).any(|one| self.spec.has_volume(&one.name))
-                        && !state.tasks_of_slot(task.service_id, task.slot).any(has_run)
-                })
+                .filter(move |task| self.is_starting(state, task, *version))
         })
     }
 
-    /// Returns false if a volume has got other data since the beginning.
+    /// Returns whether the task should run with one of the volumes, and no task of its slot has run since the stop.
+    fn is_starting(&self, state: &State, task: &Task, stopped_at: Version) -> bool {
+        let has_run = |successor: &Task| {
+            successor.fence.0 > stopped_at.0
+                && (successor.status.running_at.is_some()
+                    || successor.status.state == TaskState::Complete)
+        };
+        task.desired <= DesiredState::Running
+            && volumes::of_task(state, task).any(|mounted| self.spec.has_volume(&mounted.name))
+            && !state.tasks_of_slot(task.service_id, task.slot).any(has_run)
+    }
+
+    /// Returns false if the data or the node of a volume has been replaced since the operation began.
     #[must_use]
     pub fn is_current(&self, state: &State) -> bool {
-        self.spec
-            .volumes
-            .iter()
-            .zip(&self.markers)
-            .all(|(name, marker)| {
-                let volume = state.volumes().get(name);
-                volume.map(|volume| volume.marker()) == *marker
-                    && volume.is_none_or(|volume| {
-                        volume.node == self.source
-                            || volume.node.is_none() && self.spec.is_restore()
-                    })
-            })
+        for (name, marker) in self.spec.volumes.iter().zip(&self.markers) {
+            let volume = state.volumes().get(name);
+            let has_same_data = volume.map(|volume| volume.marker()) == *marker;
+            let has_same_node = volume.is_none_or(|volume| {
+                volume.node == self.source || volume.node.is_none() && self.spec.is_restore()
+            });
+            if !has_same_data || !has_same_node {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -98,14 +107,17 @@ pub(crate) fn tasks_with<'a>(
 ) -> impl Iterator<Item = &'a Task> {
     state.tasks_of_node(node).filter(move |task| {
         task.holds_resources()
-            && volumes::of_task(state, task).any(|one| {
-                one.pinning != Pinning::Never && names.iter().any(|name| *name == one.name)
+            && volumes::of_task(state, task).any(|mounted| {
+                mounted.pinning != Pinning::Never && names.iter().any(|name| *name == mounted.name)
             })
     })
 }
 
-/// Returns whether the slot's next task may start at its volume, whatever the node's availability and the constraints
-/// say. It may until a drain has moved the volume, and otherwise once after an operation has stopped it there.
+/// Returns whether the slot's next task may start on its volume's node, despite that node's availability and the
+/// service's constraints.
+///
+/// On a drained node it may while the drain still moves volumes away. On any other node it may once, after an
+/// operation has stopped the slot's task there.
 pub(crate) fn may_stay(state: &State, service: &Service, slot: Slot, node: NodeId) -> bool {
     if state
         .node(node)
@@ -116,22 +128,22 @@ pub(crate) fn may_stay(state: &State, service: &Service, slot: Slot, node: NodeI
     let placed = state
         .tasks_of_slot(service.id, slot)
         .filter(|task| task.node_id.is_some());
-    let last = placed.map(|task| task.fence.0).max();
-    let there = state
+    let latest_fence = placed.map(|task| task.fence.0).max();
+    let operations_on_node = state
         .operations()
         .newest_first()
-        .filter(|one| one.source == Some(node));
-    there
-        .filter_map(|one| one.stopped.as_ref())
-        .any(|(version, services)| services.contains(&service.id) && last < Some(version.0))
+        .filter(|operation| operation.source == Some(node));
+    operations_on_node
+        .filter_map(|operation| operation.stopped.as_ref())
+        .any(|(version, services)| services.contains(&service.id) && latest_fence < Some(version.0))
 }
 
 /// Returns whether a restore waits for the task to stop.
 pub(crate) fn is_being_restored(state: &State, task: &Task) -> bool {
     let mut active = state.operations().active.iter();
-    active.any(|one| {
-        one.spec.is_restore()
-            && one.holds_volumes()
-            && one.tasks(state).any(|own| own.id == task.id)
+    active.any(|operation| {
+        operation.spec.is_restore()
+            && operation.holds_volumes()
+            && operation.tasks(state).any(|user| user.id == task.id)
     })
 }

@@ -1,5 +1,6 @@
-//! Moves, backups, restores and verifications of volumes. Each is a row with a step and a deadline,
-//! so any leader continues it.
+//! Moves, backups, restores and verifications of volumes.
+//!
+//! Each operation is a row of the replicated state with a step and a deadline, so any leader can continue it.
 //!
 //! | Operation | Steps |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! Keeps a restored cluster from writing to storage that its original may still use, such as a database on NFS.
 //!
-//! A restore notes that storage, and [confines](State::is_confined) the cluster. Both end when the operator says that
-//! this cluster replaces the original, or when a node of the original reports to it.
+//! The *original* is the cluster from whose backup this one was restored. The restore records the storage that both may
+//! share, and [confines](State::is_confined) the new cluster. The record and the confinement end when the operator
+//! declares that this cluster replaces the original, or when a node of the original reports to it.
 
 use muster_types::{
     host_storage::HostStorage,
@@ -20,7 +21,7 @@ use crate::{
 
 /// Returns what a saved state may share with its original.
 pub(crate) fn of_saved(state: &State) -> OriginalCluster {
-    // The state of a rehearsal knows the first original.
+    // If the saved state is itself of a restored cluster, it has recorded the first original already.
     let mut original = state.operations().original.clone().unwrap_or_default();
     if !original.confines {
         original.nodes = state.nodes().map(|node| node.id).collect();
@@ -29,8 +30,8 @@ pub(crate) fn of_saved(state: &State) -> OriginalCluster {
     for service in state.services() {
         let mounts = service.spec.task.container.mounts.iter();
         let suspected = mounts.filter(|mount| may_be_shared(state, service, mount));
-        let detected = of_service(state, service).filter(|one| is_remote(state, one));
-        for mount in suspected.chain(detected.map(|one| one.mount)) {
+        let detected = of_service(state, service).filter(|mounted| is_remote(state, mounted));
+        for mount in suspected.chain(detected.map(|mounted| mounted.mount)) {
             let source = identity(&mount.source);
             if mount.is_exclusive() && !original.shared.contains(&source) {
                 original.shared.push(source);
@@ -59,18 +60,20 @@ pub(crate) fn written_by<'a>(
         let source = identity(&mount.source);
         mount.is_exclusive()
             && !is_of_each_host(service, mount)
-            && shared.iter().any(|one| overlaps(one, &source))
+            && shared
+                .iter()
+                .any(|shared_source| overlaps(shared_source, &source))
             && !is_pinned(state, service, mount)
     })?;
     mount.data_source()
 }
 
-fn overlaps(one: &MountSource, other: &MountSource) -> bool {
-    let storages = HostStorage::of(one).zip(HostStorage::of(other));
-    one == other || storages.is_some_and(|(one, other)| one.overlaps(&other))
+fn overlaps(first: &MountSource, second: &MountSource) -> bool {
+    let storages = HostStorage::of(first).zip(HostStorage::of(second));
+    first == second || storages.is_some_and(|(first, second)| first.overlaps(&second))
 }
 
-/// Drops what does not decide which files a mount has.
+/// Returns the source without the options that have no effect on which files it leads to.
 fn identity(source: &MountSource) -> MountSource {
     match source {
         MountSource::Volume { name, options } => MountSource::Volume {
@@ -95,20 +98,23 @@ fn scope<'a>(service: &'a Service, mount: &'a Mount) -> Option<&'a str> {
     scope.map(String::as_str)
 }
 
+/// Returns whether the mount is host storage with the scope `node`, of which each host has its own.
 fn is_of_each_host(service: &Service, mount: &Mount) -> bool {
     HostStorage::of(&mount.source).is_some() && scope(service, mount) == Some(SCOPE_NODE)
 }
 
 /// Returns whether the mount has data that a node has found on its own disk.
 fn is_pinned(state: &State, service: &Service, mount: &Mount) -> bool {
-    of_service(state, service).any(|one| {
-        let row = state.volumes().get(&one.name);
-        one.mount.source == mount.source
-            && one.pinning != Pinning::Never
-            && row.is_some_and(|row| row.content == ExpectedContent::Marked)
+    of_service(state, service).any(|mounted| {
+        let volume = state.volumes().get(&mounted.name);
+        mounted.mount.source == mount.source
+            && mounted.pinning != Pinning::Never
+            && volume.is_some_and(|volume| volume.content == ExpectedContent::Marked)
     })
 }
 
+/// Returns whether the mount may lead to storage that several hosts share.
+///
 /// The nodes inspect only the paths that a task pins. Any other path may be on a network file system.
 fn may_be_shared(state: &State, service: &Service, mount: &Mount) -> bool {
     if let MountSource::Volume { options, .. } = &mount.source

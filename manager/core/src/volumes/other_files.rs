@@ -1,4 +1,6 @@
 //! Finds the paths at which a service may get empty or older files, because no pin leads it to the newest ones.
+//!
+//! Only host storage that is not pinned is examined, and only that of the service's first slot.
 
 use muster_types::{
     service::Service,
@@ -34,48 +36,56 @@ pub enum OtherFiles {
 
 pub fn of<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = OtherFiles> {
     let mounts = of_slot(state, service, &service.template, Slot::Number(1));
-    mounts.filter_map(move |one| of_mount(state, service, &one))
+    mounts.filter_map(move |mounted| of_mount(state, service, &mounted))
 }
 
-fn of_mount(state: &State, service: &Service, one: &MountedVolume<'_>) -> Option<OtherFiles> {
-    let known = state.volumes();
-    let storage = one.storage.as_ref()?;
-    if one.pinning == Pinning::Never || known.get(&one.name).is_some() || is_remote(state, one) {
+fn of_mount(state: &State, service: &Service, mounted: &MountedVolume<'_>) -> Option<OtherFiles> {
+    let volume_state = state.volumes();
+    let storage = mounted.storage.as_ref()?;
+    if mounted.pinning == Pinning::Never
+        || volume_state.get(&mounted.name).is_some()
+        || is_remote(state, mounted)
+    {
         return None;
     }
     let path = storage.path().to_owned();
-    let suits = |id| {
+    let satisfies_constraints = |id| {
         state
             .node(id)
             .is_some_and(|node| constraints::check(&service.template, node).is_ok())
     };
     // The planner keeps a task that pins the same path off those files.
-    let overlapping = known.pinned().filter(|other| {
-        other.storage.as_ref().is_some_and(|own| {
-            own.overlaps(storage)
-                && (own.path() != storage.path() || one.pinning != Pinning::Always)
+    let overlapping = volume_state.pinned().filter(|pinned| {
+        pinned.storage.as_ref().is_some_and(|pinned_storage| {
+            pinned_storage.overlaps(storage)
+                && (pinned_storage.path() != storage.path() || mounted.pinning != Pinning::Always)
         })
     });
-    for other in overlapping {
-        let mut copies = known.copies(&other.name);
-        if let Some((node, _)) =
-            copies.find(|(node, copy)| matches!(copy, VolumeCopy::Superseded(_)) && suits(*node))
-        {
+    for pinned in overlapping {
+        let mut copies = volume_state.copies(&pinned.name);
+        if let Some((node, _)) = copies.find(|(node, copy)| {
+            matches!(copy, VolumeCopy::Superseded(_)) && satisfies_constraints(*node)
+        }) {
             let node = node_name(state, node);
-            let volume = other.name.clone();
+            let volume = pinned.name.clone();
             return Some(OtherFiles::Superseded { path, node, volume });
         }
     }
-    if one.pinning == Pinning::IfPinned {
-        return one
+    if mounted.pinning == Pinning::IfPinned {
+        return mounted
             .mount
             .is_exclusive()
             .then_some(OtherFiles::OfEachNode(path));
     }
-    let holders = || known.copies(&one.name).filter(|(_, copy)| copy.is_data());
-    let (node, _) = holders()
-        .next()
-        .filter(|_| !holders().any(|(node, _)| suits(node)))?;
+    let holders = || {
+        volume_state
+            .copies(&mounted.name)
+            .filter(|(_, copy)| copy.is_data())
+    };
+    let (node, _) = holders().next()?;
+    if holders().any(|(node, _)| satisfies_constraints(node)) {
+        return None;
+    }
     let node = node_name(state, node);
     Some(OtherFiles::Excluded { path, node })
 }

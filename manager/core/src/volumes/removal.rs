@@ -1,4 +1,7 @@
-//! Which copies of a volume are former data, and which of those exist elsewhere too.
+//! Decides which copies of a volume are outdated, and which of those may be deleted without being named.
+//!
+//! No copy counts as outdated or redundant while an operation uses the volume, while its copies are contested, or while
+//! a recovered state still waits for its nodes.
 
 use std::collections::BTreeSet;
 
@@ -20,36 +23,37 @@ use crate::{
 /// data is in doubt, any copy may be the last one.
 #[must_use]
 pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node: NodeId) -> bool {
-    let known = state.volumes();
+    let volume_state = state.volumes();
     // The files at a path of the host belong to its user.
-    let Some(copy) = known
-        .copy(&volume.name, node)
-        .filter(|_| volume.storage.is_none())
-    else {
+    if volume.storage.is_some() {
+        return false;
+    }
+    let Some(copy) = volume_state.copy(&volume.name, node) else {
         return false;
     };
     let is_replaced = volume.content == ExpectedContent::Reset
         || volume
             .node
-            .is_some_and(|own| own != node && !down.contains(&own))
-            && known.is_present(volume);
-    let is_written = state.operations().left_behind.iter().any(|left| {
-        left.is_written
-            && left.name == volume.name
-            && left.node == node
-            && copy.generation_of(volume) == Some(left.marker.generation)
+            .is_some_and(|volume_node| volume_node != node && !down.contains(&volume_node))
+            && volume_state.is_present(volume);
+    let is_written = state.operations().left_behind.iter().any(|left_copy| {
+        left_copy.is_written
+            && left_copy.name == volume.name
+            && left_copy.node == node
+            && copy.generation_of(volume) == Some(left_copy.marker.generation)
     });
     is_earlier(volume, copy)
         && is_replaced
         && !is_written
-        && !known.is_contested(volume)
-        && !known.is_unconfirmed()
-        && !known.lacks_reports(&volume.name)
-        && known.superseded_on(volume).is_none()
+        && !volume_state.is_contested(volume)
+        && !volume_state.is_unconfirmed()
+        && !volume_state.lacks_reports(&volume.name)
+        && volume_state.superseded_on(volume).is_none()
         && state.operations().of_volume(&volume.name).is_none()
         && !is_used_on(state, volume, node)
 }
 
+/// Returns whether the copy is from before the volume's present generation.
 fn is_earlier(volume: &Volume, copy: VolumeCopy) -> bool {
     match (copy.generation_of(volume), copy) {
         (Some(generation), _) => generation != volume.generation && !volume.is_unknown(generation),
@@ -62,43 +66,49 @@ fn is_earlier(volume: &Volume, copy: VolumeCopy) -> bool {
 
 /// Returns the volumes of which the node has an earlier generation, while another node has the current one.
 pub fn earlier_copies(state: &State, node: NodeId) -> impl Iterator<Item = &Volume> {
-    let known = state.volumes();
-    known.pinned().filter(move |volume| {
-        let copy = known.copy(&volume.name, node);
+    let volume_state = state.volumes();
+    volume_state.pinned().filter(move |volume| {
+        let copy = volume_state.copy(&volume.name, node);
         volume.node != Some(node) && copy.is_some_and(|copy| is_earlier(volume, copy))
     })
 }
 
-/// Returns the copies that moves have left behind, and whose writes the volume's intact data has too. Only these are
-/// deleted without being named: by `volume prune`, and a day after their move. The node checks that they are unchanged.
+/// Returns the copies that moves have left behind, and that have no write which the volume's intact data lacks.
+///
+/// Only these are deleted without being named: by `volume prune`, and a day after their move. The node checks that
+/// they are unchanged.
 pub fn redundant_copies(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
-    let state = view.state;
-    let known = state.volumes();
-    state.operations().left_behind.iter().filter(move |copy| {
-        !copy.is_written
-            && !known.is_unconfirmed()
-            && !known.lacks_reports(&copy.name)
-            && state.operations().of_volume(&copy.name).is_none()
-            && known.get(&copy.name).is_some_and(|volume| {
-                volume.content == ExpectedContent::Marked
-                    && volume.generation > copy.marker.generation
-                    && !known.is_missing(volume)
-                    && !known.is_contested(volume)
-                    && (volume.node == Some(copy.node) || !is_used_on(state, volume, copy.node))
-                    && volume
-                        .node
-                        .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)
-            })
-    })
+    let left_behind = view.state.operations().left_behind.iter();
+    left_behind.filter(move |copy| is_redundant(view, copy))
 }
 
-/// Returns whether a task has the node's own copy, or has had it since the volume's present generation began.
+fn is_redundant(view: ClusterView<'_>, copy: &LeftCopy) -> bool {
+    let state = view.state;
+    let volume_state = state.volumes();
+    let is_in_doubt = volume_state.is_unconfirmed() || volume_state.lacks_reports(&copy.name);
+    if copy.is_written || is_in_doubt || state.operations().of_volume(&copy.name).is_some() {
+        return false;
+    }
+    let Some(volume) = volume_state.get(&copy.name) else {
+        return false;
+    };
+    volume.content == ExpectedContent::Marked
+        && volume.generation > copy.marker.generation
+        && !volume_state.is_missing(volume)
+        && !volume_state.is_contested(volume)
+        && (volume.node == Some(copy.node) || !is_used_on(state, volume, copy.node))
+        && volume
+            .node
+            .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)
+}
+
+/// Returns whether a task uses the node's copy of the volume, or has used it since the present generation began.
 pub(crate) fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
     state.tasks_of_node(node).any(|task| {
         let has_run =
             task.fence.0 > volume.since.0 && crate::services::predicates::has_started(task);
         (task.holds_resources() || has_run)
-            && of_task(state, task).any(|one| one.name == volume.name)
+            && of_task(state, task).any(|mounted| mounted.name == volume.name)
     })
 }
 
@@ -112,11 +122,11 @@ pub(crate) fn rollback_specs(state: &State) -> impl Iterator<Item = &ServiceSpec
             .revisions
             .iter()
             .rev()
-            .filter(|one| one.status == RevisionStatus::Deployed);
+            .filter(|revision| revision.status == RevisionStatus::Deployed);
         deployed
             .take(2)
-            .flat_map(|one| one.release.services.values())
-            .map(|one| &one.spec)
+            .flat_map(|revision| revision.release.services.values())
+            .map(|service| &service.spec)
     });
     of_services.chain(of_stacks)
 }

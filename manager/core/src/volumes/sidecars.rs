@@ -14,11 +14,11 @@ pub(crate) fn owner_name(spec: &ServiceSpec) -> &str {
 
 /// Returns the sidecars with mounts by the names of their owners, as they will be after the deployments in progress.
 pub(crate) fn by_owner(state: &State) -> BTreeMap<String, Vec<Cow<'_, Service>>> {
-    let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut sidecars: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let is_sidecar = |spec: &ServiceSpec| owner_name(spec) != spec.name;
     for service in super::upcoming_where(state, is_sidecar) {
         let owner = owner_name(&service.spec).to_owned();
-        all.entry(owner).or_default().push(service);
+        sidecars.entry(owner).or_default().push(service);
     }
-    all
+    sidecars
 }

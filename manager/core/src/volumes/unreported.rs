@@ -1,7 +1,7 @@
-//! The wait of pinned volumes for the nodes of a recovered state.
+//! After a recovery of the state, makes pinned volumes wait until all nodes have reported.
 //!
-//! A host that was off when its copy was superseded has no record of that, and a state from before has none either.
-//! Only the node with the later data knows. So no task starts with a pinned volume until every node has reported or
+//! A host that was off when its copy was superseded has no record of that. Neither has a state that was saved before.
+//! Only the node with the newer data knows. So no task starts with a pinned volume until every node has reported or
 //! is removed, unless a user has chosen the volume's data.
 
 use std::collections::BTreeSet;
@@ -14,31 +14,35 @@ use crate::state::State;
 /// Returns the nodes for which the volume waits.
 #[must_use]
 pub fn obstacle(state: &State, name: &str) -> Option<VolumeObstacle> {
-    let known = state.volumes();
-    known.lacks_reports(name).then(|| {
-        let named = known.unreported().iter().take(NAMED_MAX);
-        let mut nodes: Vec<_> = named.map(|node| node_name(state, *node)).collect();
-        nodes.sort();
-        VolumeObstacle::Unreported { nodes }
-    })
+    let volume_state = state.volumes();
+    if !volume_state.lacks_reports(name) {
+        return None;
+    }
+    let unreported = volume_state.unreported().iter().take(NAMED_MAX);
+    let mut nodes: Vec<_> = unreported.map(|node| node_name(state, *node)).collect();
+    nodes.sort();
+    Some(VolumeObstacle::Unreported { nodes })
 }
 
 /// Returns the names of the volumes that wait.
 #[must_use]
 pub fn waiting(state: &State) -> BTreeSet<String> {
-    let known = state.volumes();
-    if known.unreported().is_empty() {
+    let volume_state = state.volumes();
+    if volume_state.unreported().is_empty() {
         return BTreeSet::new();
     }
     let mounted = state
         .services()
         .flat_map(|service| of_service(state, service))
-        .filter(|one| one.pinning == Pinning::Always && !crate::volumes::is_remote(state, one))
-        .map(|one| one.name.into_owned());
-    let pinned = known.pinned().map(|volume| volume.name.clone());
+        .filter(|volume_mount| {
+            volume_mount.pinning == Pinning::Always
+                && !crate::volumes::is_remote(state, volume_mount)
+        })
+        .map(|volume_mount| volume_mount.name.into_owned());
+    let pinned = volume_state.pinned().map(|volume| volume.name.clone());
     pinned
         .chain(mounted)
-        .filter(|name| known.lacks_reports(name))
+        .filter(|name| volume_state.lacks_reports(name))
         .collect()
 }
 
@@ -46,18 +50,18 @@ pub fn waiting(state: &State) -> BTreeSet<String> {
 /// only turn the next restart into an outage.
 #[must_use]
 pub fn in_use(state: &State, running: impl Iterator<Item = TaskId>) -> BTreeSet<String> {
-    let known = state.volumes();
+    let volume_state = state.volumes();
     let mut names = BTreeSet::new();
     for task in running.filter_map(|id| state.task(id)) {
-        let written = of_task(state, task).filter(|one| {
-            one.pinning != Pinning::Never
-                && !one.mount.read_only
-                && known.lacks_reports(&one.name)
-                && known
-                    .get(&one.name)
+        let written = of_task(state, task).filter(|volume_mount| {
+            volume_mount.pinning != Pinning::Never
+                && !volume_mount.mount.read_only
+                && volume_state.lacks_reports(&volume_mount.name)
+                && volume_state
+                    .get(&volume_mount.name)
                     .is_some_and(|volume| volume.node == task.node_id)
         });
-        names.extend(written.map(|one| one.name.into_owned()));
+        names.extend(written.map(|volume_mount| volume_mount.name.into_owned()));
     }
     names
 }

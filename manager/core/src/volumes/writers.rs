@@ -1,7 +1,10 @@
-//! The rule for writers: data has one stack or one single service as its writer, and a writer has one task on it.
+//! Keeps two writers off the same data.
 //!
-//! [`crate::admission`] rejects a change that adds a breach, and [`crate::cluster::problems`] lists those that exist. They come
-//! from an upgrade or an import, and keep running. The label `muster.shares_data` exempts a service.
+//! The rule has two parts. Only one stack, or one service without a stack, writes to a piece of data. And each service
+//! has only one task that writes to it. The label `muster.shares_data` exempts a service.
+//!
+//! [`crate::admission`] rejects a change that adds a breach of the rule, and [`crate::cluster::problems`] lists the
+//! breaches that exist. Those come from an upgrade or an import, and keep running.
 //!
 //! Deliberately absent: names of images, commands, and anything that only a node can resolve, such as a link.
 
@@ -32,7 +35,7 @@ use crate::state::State;
 pub(crate) struct Writer<'a> {
     pub(crate) spec: &'a ServiceSpec,
     owner: DataOwner,
-    /// With the values of the placeholders of its service and its slots.
+    /// The data that it writes to, with the placeholders of its service and its slots filled in.
     data: Vec<WrittenData>,
     /// See [`Writer::nodes`].
     nodes: OnceCell<BTreeSet<NodeId>>,
@@ -47,6 +50,7 @@ impl<'a> Writer<'a> {
         Self::despite_label(state, spec)
     }
 
+    /// Like [`Writer::of`], but ignores the label `muster.shares_data`.
     pub(crate) fn despite_label(state: &State, spec: &'a ServiceSpec) -> Option<Self> {
         // A single run is an instruction of its user.
         if spec.mode.replicas() == Some(0) || matches!(spec.role, ServiceRole::Run { .. }) {
@@ -59,25 +63,31 @@ impl<'a> Writer<'a> {
         Some(Self {
             spec,
             owner: spec.data_owner(),
-            data: with_values(state, spec, declared),
+            data: fill_placeholders(state, spec, declared),
             nodes: OnceCell::new(),
         })
     }
 
-    /// Returns the names, among this writer's own, of the data that the other one writes to as well.
+    /// Returns this writer's names for the data that the other one writes to as well.
     pub(crate) fn common_data(&self, state: &State, other: &Self) -> BTreeSet<&DataName> {
         let index = DataIndex::new([other]);
         let shares = |data: &&WrittenData| {
-            let mut found = index.overlapping(&data.name);
-            found.any(|(_, theirs)| self.meets(state, data, other, theirs))
+            let mut overlapping = index.overlapping(&data.name);
+            overlapping.any(|(_, other_data)| self.shares_files(state, data, other, other_data))
         };
         let common = self.data.iter().filter(shares);
         common.map(|data| &data.name).collect()
     }
 
     /// Returns whether two overlapping names lead to the same files. On different nodes they do not.
-    fn meets(&self, state: &State, data: &WrittenData, other: &Self, theirs: &WrittenData) -> bool {
-        if data.is_shared_storage || theirs.is_shared_storage {
+    fn shares_files(
+        &self,
+        state: &State,
+        data: &WrittenData,
+        other: &Self,
+        other_data: &WrittenData,
+    ) -> bool {
+        if data.is_shared_storage || other_data.is_shared_storage {
             return true;
         }
         // A node that suits neither of them yet may suit both later.
@@ -89,36 +99,41 @@ impl<'a> Writer<'a> {
     /// Returns the nodes on which the tasks can run: those that its pinned data keeps them on, or else all that their
     /// constraints allow.
     fn nodes(&self, state: &State) -> &BTreeSet<NodeId> {
-        self.nodes.get_or_init(|| {
-            let service = drafted(state, self.spec);
-            let pinned: Option<BTreeSet<NodeId>> = of_service(state, &service)
-                .filter(|mounted| mounted.mount.is_exclusive())
-                .map(|mounted| {
-                    let volume = state.volumes().get(&mounted.name)?;
-                    volume.node.filter(|_| mounted.pinning != Pinning::Never)
-                })
-                .collect();
-            let allowed = state
-                .nodes()
-                .filter(|node| crate::services::constraints::check(&service.template, node).is_ok())
-                .map(|node| node.id);
-            let allowed: BTreeSet<NodeId> = allowed.collect();
-            let Some(mut nodes) =
-                pinned.filter(|pinned| !pinned.is_empty() && pinned.is_subset(&allowed))
-            else {
-                return allowed;
-            };
-            // Replicas that ran on other nodes before the data was pinned stay there.
-            let tasks = state
-                .tasks_of_service(service.id)
-                .filter(|task| task.is_active());
-            nodes.extend(tasks.filter_map(|task| task.node_id));
-            nodes
-        })
+        self.nodes.get_or_init(|| possible_nodes(state, self.spec))
     }
 }
 
-/// Returns the data of the spec. It is shared storage also if the nodes have reported that.
+/// Computes [`Writer::nodes`].
+fn possible_nodes(state: &State, spec: &ServiceSpec) -> BTreeSet<NodeId> {
+    let service = drafted(state, spec);
+    let allowed: BTreeSet<NodeId> = state
+        .nodes()
+        .filter(|node| crate::services::constraints::check(&service.template, node).is_ok())
+        .map(|node| node.id)
+        .collect();
+    let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
+    for mounted in of_service(state, &service).filter(|mounted| mounted.mount.is_exclusive()) {
+        let volume = state.volumes().get(&mounted.name);
+        let Some(node) = volume.and_then(|volume| volume.node) else {
+            return allowed;
+        };
+        if mounted.pinning == Pinning::Never {
+            return allowed;
+        }
+        nodes.insert(node);
+    }
+    if nodes.is_empty() || !nodes.is_subset(&allowed) {
+        return allowed;
+    }
+    // Replicas that ran on other nodes before the data was pinned stay there.
+    let tasks = state
+        .tasks_of_service(service.id)
+        .filter(|task| task.is_active());
+    nodes.extend(tasks.filter_map(|task| task.node_id));
+    nodes
+}
+
+/// Returns the data that the spec writes to. A path also counts as shared storage if a node has reported it as such.
 fn observed_data(state: &State, spec: &ServiceSpec) -> Vec<WrittenData> {
     let mut written = spec.written_data();
     for data in &mut written {
@@ -132,7 +147,12 @@ fn observed_data(state: &State, spec: &ServiceSpec) -> Vec<WrittenData> {
     written
 }
 
-fn with_values(state: &State, spec: &ServiceSpec, declared: Vec<WrittenData>) -> Vec<WrittenData> {
+/// Replaces each name that has placeholders with the names that it has in the service's slots.
+fn fill_placeholders(
+    state: &State,
+    spec: &ServiceSpec,
+    declared: Vec<WrittenData>,
+) -> Vec<WrittenData> {
     let (templates, mut written): (Vec<_>, Vec<_>) = declared
         .into_iter()
         .partition(|data| data.name.as_str().contains("{{"));
@@ -159,7 +179,7 @@ fn with_values(state: &State, spec: &ServiceSpec, declared: Vec<WrittenData>) ->
     written
 }
 
-/// Returns the data on which the spec has more than one task, each with their number.
+/// Returns the data that more than one task of the spec writes to, each with the number of those tasks.
 pub(crate) fn crowded_data(state: &State, spec: &ServiceSpec) -> BTreeMap<DataName, u32> {
     let written = observed_data(state, spec).into_iter();
     written
@@ -171,7 +191,8 @@ pub(crate) fn crowded_data(state: &State, spec: &ServiceSpec) -> BTreeMap<DataNa
 
 /// Finds writers by their data, in a time that does not grow with the number of other writers.
 struct DataIndex<'w, 'a> {
-    /// By the kind of a name and its components, so the directories below one follow it.
+    /// The key is the kind of a name and its path. Paths are ordered by component, so a directory is directly followed
+    /// by those below it.
     entries: BTreeMap<(u8, &'w Path), Vec<IndexEntry<'w, 'a>>>,
 }
 
@@ -198,6 +219,7 @@ impl<'w, 'a> DataIndex<'w, 'a> {
         (kind, Path::new(name.as_str()))
     }
 
+    /// Returns the entries whose data is the same as `name`, contains it, or is inside it.
     fn overlapping<'s>(
         &'s self,
         name: &'w DataName,
@@ -212,23 +234,25 @@ impl<'w, 'a> DataIndex<'w, 'a> {
                 *other_kind == kind && other.starts_with(path)
             })
             .map(|(_, entries)| entries);
-        let found = above.chain(below).flatten().copied();
-        found.filter(move |(_, data)| data.name.overlaps(name))
+        let entries = above.chain(below).flatten().copied();
+        entries.filter(move |(_, data)| data.name.overlaps(name))
     }
 
-    /// Returns the writers of other stacks that the writer meets, each with the writer's own name of the data.
+    /// Returns the writers of other owners that share files with `writer`, each with `writer`'s name for the data.
     fn rivals<'s>(
         &'s self,
         state: &'s State,
         writer: &'w Writer<'a>,
     ) -> impl Iterator<Item = (&'w Writer<'a>, &'w DataName)> + 's {
         writer.data.iter().flat_map(move |data| {
-            let found = self.overlapping(&data.name).filter(move |(other, theirs)| {
-                other.owner != writer.owner
-                    && other.spec.name != writer.spec.name
-                    && writer.meets(state, data, other, theirs)
-            });
-            found.map(move |(other, _)| (other, &data.name))
+            let entries = self
+                .overlapping(&data.name)
+                .filter(move |(other, other_data)| {
+                    other.owner != writer.owner
+                        && other.spec.name != writer.spec.name
+                        && writer.shares_files(state, data, other, other_data)
+                });
+            entries.map(move |(other, _)| (other, &data.name))
         })
     }
 }
@@ -256,7 +280,7 @@ fn live_specs(state: &State) -> impl Iterator<Item = &ServiceSpec> {
     of_services.chain(of_stacks.map(|service| &service.spec))
 }
 
-/// A writer that a change gives to the data of another stack.
+/// A service that a change would make write to the data of another owner. `holder` writes to that data already.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SecondWriter {
     pub(crate) service: String,
@@ -264,8 +288,8 @@ pub(crate) struct SecondWriter {
     pub(crate) data: DataName,
 }
 
-/// Compares the `changed` services with all others. Each has the writer that it was, if any, and the one
-/// that it becomes.
+/// Returns the second writers that a change adds. `changed` has each changed service as a writer before the change,
+/// if it was one, and after it.
 pub(crate) fn second_writers(
     state: &State,
     changed: &[(Option<Writer<'_>>, Writer<'_>)],
@@ -277,7 +301,7 @@ pub(crate) fn second_writers(
         .filter_map(|spec| Writer::of(state, spec))
         .collect();
     let index = DataIndex::new(&present);
-    let mut found = Vec::new();
+    let mut added_writers = Vec::new();
     for (before, after) in changed {
         let earlier = before.iter().flat_map(|before| index.rivals(state, before));
         let earlier: BTreeSet<_> = earlier
@@ -285,13 +309,13 @@ pub(crate) fn second_writers(
             .collect();
         let mut rivals = index.rivals(state, after);
         let added = rivals.find(|(holder, data)| !earlier.contains(&(&holder.spec.name, *data)));
-        found.extend(added.map(|(holder, data)| SecondWriter {
+        added_writers.extend(added.map(|(holder, data)| SecondWriter {
             service: after.spec.name.clone(),
             holder: holder.spec.name.clone(),
             data: data.clone(),
         }));
     }
-    found
+    added_writers
 }
 
 /// A service that breaks the rule.
@@ -299,17 +323,19 @@ pub(crate) fn second_writers(
 pub(crate) enum Breach {
     /// It writes to the data beside these services of other stacks.
     Beside(DataName, BTreeSet<String>),
+    /// It has a second task of its own on the data.
     Own(SecondTask),
 }
 
-/// Returns the breaches of all services. Swarm still runs the held ones, so they only count as neighbors.
+/// Returns the breaches of all services. Swarm still runs the held services, so they appear only in the breaches of
+/// other services.
 pub(crate) fn breaches(state: &State) -> Vec<(&ServiceSpec, Breach)> {
     let writers: Vec<Writer<'_>> = state
         .services()
         .filter_map(|service| Writer::of(state, &service.spec))
         .collect();
     let index = DataIndex::new(&writers);
-    let mut found = Vec::new();
+    let mut breaches = Vec::new();
     for writer in writers
         .iter()
         .filter(|writer| writer.spec.role != ServiceRole::Held)
@@ -319,19 +345,19 @@ pub(crate) fn breaches(state: &State) -> Vec<(&ServiceSpec, Breach)> {
         if let Some((_, first)) = rivals.first() {
             let holders = rivals.iter().filter(|(_, data)| data == first);
             let holders = holders.map(|(holder, _)| holder.spec.name.clone());
-            found.push((spec, Breach::Beside((*first).clone(), holders.collect())));
+            breaches.push((spec, Breach::Beside((*first).clone(), holders.collect())));
         }
         let crowded = crowded_data(state, spec).into_keys().next();
         let replicas = crowded.map(SecondTask::Replicas);
         let order = spec.data_of_start_first().map(SecondTask::StartFirst);
-        found.extend(
+        breaches.extend(
             replicas
                 .into_iter()
                 .chain(order)
                 .map(|task| (spec, Breach::Own(task))),
         );
     }
-    found
+    breaches
 }
 
 /// Makes a writer of shared storage stop when its node is cut off, because its successor would start on another node.
@@ -387,7 +413,10 @@ pub(crate) fn leaving(state: &State) -> LeavingWriters<'_> {
         let running = spec.filter(|spec| spec.mode.replicas() != Some(0));
         let kept = running.map_or(&[][..], |spec| &spec.task.container.mounts);
         for task in state.tasks_of_service(*id) {
-            let Some(node) = task.node_id.filter(|_| task.holds_resources()) else {
+            if !task.holds_resources() {
+                continue;
+            }
+            let Some(node) = task.node_id else {
                 continue;
             };
             for mounted in super::of_task(state, task) {

@@ -1,4 +1,7 @@
-//! Backup stores, the settings that use them, and the records of their schedules and results.
+//! Applies the commands about backup stores and backup settings, and keeps the record of each schedule.
+//!
+//! A record's cursor changes only if the command names its present value, and each due time starts at most one run. So
+//! a new leader repeats no scheduled backup.
 
 use muster_types::{
     backup::{BackupPolicy, BackupSettings},
@@ -23,6 +26,7 @@ use crate::{
 /// Maximum number of stores. Each gets the cluster's state.
 const STORES_MAX: usize = 16;
 
+/// Adds or updates a store. An update with another key directory completes a rotation of its keys.
 pub(super) fn put(
     state: &mut State,
     store: &BackupStore,
@@ -52,7 +56,7 @@ pub(super) fn put(
                 || operations
                     .active
                     .iter()
-                    .any(|one| one.spec.store() == Some(&name))
+                    .any(|operation| operation.spec.store() == Some(&name))
             {
                 return Err(OperationError::Stale);
             }
@@ -75,16 +79,22 @@ pub(super) fn put(
         }
     }
     operations.stores.insert(name, store.clone());
-    operations.original.take_if(|_| replaces_original);
+    if replaces_original {
+        operations.original = None;
+    }
     Ok(())
 }
 
+/// Makes a restored cluster take the place of its original. The stores that it has inherited become its own.
 pub(super) fn replace_original(state: &mut State) {
     std::sync::Arc::make_mut(&mut state.keys).is_account_inherited = false;
     let operations = state.operations_mut();
     operations.original = None;
     for store in operations.stores.values_mut() {
-        store.is_read_only &= !std::mem::take(&mut store.is_inherited);
+        if store.is_inherited {
+            store.is_inherited = false;
+            store.is_read_only = false;
+        }
     }
 }
 
@@ -160,6 +170,7 @@ pub(super) fn set_backups(
     Ok(())
 }
 
+/// Stores the settings that the leader has read from labels. It skips a volume whose settings have changed since.
 pub(super) fn follow_labels(state: &mut State, changes: &[SettingsChange]) {
     for change in changes {
         let volume = state.volumes().get(&change.volume);
@@ -184,7 +195,7 @@ pub(in crate::apply) fn outdate_stored_states(state: &mut State) {
     let operations = state.operations();
     let subjects = operations.stores.keys().cloned().map(BackupSubject::State);
     let stored: Vec<_> = subjects
-        .filter(|one| operations.record(one).is_some())
+        .filter(|subject| operations.record(subject).is_some())
         .collect();
     for subject in stored {
         state.operations_mut().record_mut(&subject).is_outdated = true;
@@ -244,8 +255,9 @@ pub(super) fn note_overdue(
     Ok(())
 }
 
-/// A backup to another store says nothing about the scheduled ones.
-fn counts(record: &BackupRecord, policy: &BackupPolicy) -> bool {
+/// Returns whether the result of a backup belongs in the record. A backup to another store than the scheduled one says
+/// nothing about the schedule.
+fn counts_for_schedule(record: &BackupRecord, policy: &BackupPolicy) -> bool {
     record.cursor.is_none() || policy.schedule.is_some() || policy.is_default
 }
 
@@ -270,7 +282,7 @@ fn parts(spec: &OperationSpec) -> impl Iterator<Item = (BackupSubject, BackupPar
     backups::subjects(spec).into_iter().zip(parts)
 }
 
-/// Rejects a second run for one due time.
+/// Records the beginning of a backup or a verification. It rejects a second run for one due time.
 pub(super) fn note_beginning(
     state: &mut State,
     at: Timestamp,
@@ -293,7 +305,7 @@ pub(super) fn note_beginning(
             }
             record.unmet.get_or_insert(run.due);
         }
-        if spec.is_verification() || counts(&record, &policy) {
+        if spec.is_verification() || counts_for_schedule(&record, &policy) {
             record.attempt = Some((at, policy.store));
             // Like a scheduled backup, it is repeated until it succeeds.
             if std::mem::take(&mut record.lacks_revocation) {
@@ -301,7 +313,9 @@ pub(super) fn note_beginning(
             }
             record.is_outdated = state.stacks().any(muster_types::stack::Stack::is_active);
         }
-        records.extend(exists(state, &subject).then_some((subject, record)));
+        if exists(state, &subject) {
+            records.push((subject, record));
+        }
     }
     for (subject, record) in records {
         *state.operations_mut().record_mut(&subject) = record;
@@ -309,95 +323,100 @@ pub(super) fn note_beginning(
     Ok(())
 }
 
-/// The row has its last step.
-pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
+/// Records the result of an operation. Its `step` must still be the last one that it has reached.
+pub(super) fn note_result(state: &mut State, operation: &VolumeOperation) {
     let repeats_failed_prunes = replay::repeats_failed_prunes(state);
     let uses_current_format = state.uses_current_format();
-    for (subject, part) in parts(&row.spec) {
+    for (subject, part) in parts(&operation.spec) {
         if !exists(state, &subject) || !state.operations().stores.contains_key(&part.policy.store) {
             continue;
         }
         let record = state.operations_mut().record_mut(&subject);
-        if row.spec.is_verification() || counts(record, &part.policy) {
-            note_outcome(record, row, &part);
-            if uses_current_format && row.failure.is_none() {
-                record.on_disk_of = row.reader().filter(|_| row.output.is_store_local);
+        if operation.spec.is_verification() || counts_for_schedule(record, &part.policy) {
+            note_outcome(record, operation, &part);
+            if uses_current_format && operation.failure.is_none() {
+                record.on_disk_of = operation
+                    .reader()
+                    .filter(|_| operation.output.is_store_local);
             }
             // The check is due again until its prune works. It reads the next part meanwhile.
             if repeats_failed_prunes
-                && row.failure.is_none()
+                && operation.failure.is_none()
                 && record.failure.is_some()
                 && matches!(part.maintenance, Maintenance::Part(_))
             {
                 record.checks_passed = record.checks_passed.wrapping_add(1);
             }
         }
-        let (OperationKind::Verification { command, .. }, Some(backup)) =
-            (&row.spec.kind, &row.output.backup)
-        else {
+        let OperationKind::Verification { command, .. } = &operation.spec.kind else {
             continue;
         };
-        match &row.failure {
+        let Some(backup) = &operation.output.backup else {
+            continue;
+        };
+        match &operation.failure {
             None => {
                 let verified = VerifiedBackup {
                     id: backup.id.clone(),
-                    duration: row.step_at.since(row.started_at),
+                    duration: operation.step_at.since(operation.started_at),
                 };
                 record.verified.insert(part.policy.store, verified);
                 record.rejected = None;
             }
             Some(OperationFailure::Job(_))
-                if row.step == OperationStep::Check && !command.is_empty() =>
+                if operation.step == OperationStep::Check && !command.is_empty() =>
             {
                 record.rejected = Some(backup.id.clone());
             }
             Some(_) => {}
         }
     }
-    note_restored(state, row);
+    note_restored(state, operation);
 }
 
-/// A restored state is older than the backups that were made with it, and learns of them from a restore.
-fn note_restored(state: &mut State, row: &VolumeOperation) {
-    let (OperationKind::Restore { store, of, .. }, None) = (&row.spec.kind, &row.failure) else {
+/// Records the backups that a restore from an inherited store has read. A restored state is older than the backups that
+/// were made with it, so it learns of them only here.
+fn note_restored(state: &mut State, operation: &VolumeOperation) {
+    let OperationKind::Restore { store, of, .. } = &operation.spec.kind else {
         return;
     };
-    if !state.operations().is_inherited(store) || row.spec.volumes.first() != Some(of) {
+    if operation.failure.is_some() {
         return;
     }
-    for (name, access) in row.spec.volumes.iter().zip(row.repositories()) {
-        let made = access
+    if !state.operations().is_inherited(store) || operation.spec.volumes.first() != Some(of) {
+        return;
+    }
+    for (name, access) in operation.spec.volumes.iter().zip(operation.repositories()) {
+        let backup_success = access
             .backup
             .filter(|backup| !backup.is_foreign)
             .map(|backup| (Timestamp::from_millis(backup.created_at), store.clone()));
         let record = state
             .operations_mut()
             .record_mut(&BackupSubject::Volume(name.clone()));
-        record.success = record.success.take().max(made);
+        record.success = record.success.take().max(backup_success);
     }
 }
 
-fn note_outcome(
-    record: &mut BackupRecord,
-    row: &VolumeOperation,
-    BackupPart {
+/// Writes the success or the failure of the operation to the record of one of its subjects.
+fn note_outcome(record: &mut BackupRecord, operation: &VolumeOperation, part: &BackupPart) {
+    let BackupPart {
         policy,
         maintenance,
         ..
-    }: &BackupPart,
-) {
-    match &row.failure {
+    } = part;
+    match &operation.failure {
         // A scheduled backup becomes overdue instead.
         Some(OperationFailure::Cancelled) => {}
-        // Every backup of the state has itself in progress.
+        // Every saved state has its own backup in progress, so an interruption is no failure.
         Some(OperationFailure::Interrupted) => record.unmet = None,
         Some(failure) => {
             record.is_damaged |= matches!(failure, OperationFailure::Damaged(_));
             record.failure = Some(failure.clone());
         }
         None => {
-            record.success = Some((row.started_at, policy.store.clone()));
-            record.failure = row
+            record.success = Some((operation.started_at, policy.store.clone()));
+            record.failure = operation
                 .output
                 .retention_error
                 .clone()
@@ -408,7 +427,7 @@ fn note_outcome(
             if record.maintained_at.is_none()
                 || *maintenance != Maintenance::None && record.failure.is_none()
             {
-                record.maintained_at = Some(row.started_at);
+                record.maintained_at = Some(operation.started_at);
                 record.checks_passed = record.checks_passed.wrapping_add(1);
             }
         }

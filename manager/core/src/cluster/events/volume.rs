@@ -1,4 +1,4 @@
-//! Events of pinned volumes.
+//! Derives the events of pinned volumes and of the operations on them.
 
 use muster_types::{
     event::{Action, Event, EventSubject, RelatedObject},
@@ -13,7 +13,7 @@ use crate::{
 
 const GENERATION: [&str; 2] = ["generation.old", "generation.new"];
 
-/// `before` is None for a new row, and `after` is None for a removed one.
+/// Adds the events of a change to a volume. `before` is `None` for a new volume, and `after` for a removed one.
 pub(crate) fn of_volume(
     state: &State,
     before: Option<&Volume>,
@@ -25,23 +25,9 @@ pub(crate) fn of_volume(
         of_volume(state, before, None, events);
         return of_volume(state, None, after, events);
     }
-    let event = |volume: &Volume, action| {
-        let mut event = Event::new(EventSubject::Volume(volume.id), action, &volume.name)
-            .labelled(&volume.labels);
-        event.node = volume.node.map(|id| RelatedObject {
-            id,
-            name: state
-                .node(id)
-                .map(hostname)
-                .or(volume.node_hostname.as_deref())
-                .unwrap_or_default()
-                .to_owned(),
-        });
-        event
-    };
     events.extend(match (before, after) {
         (None, Some(new)) => {
-            let mut created = event(new, Action::Create);
+            let mut created = volume_event(state, new, Action::Create);
             if state.volumes().is_contested(new) {
                 created.details = format!(
                     "other nodes have copies; choose one with `muster volume adopt {}`",
@@ -50,10 +36,10 @@ pub(crate) fn of_volume(
             }
             Some(created)
         }
-        (Some(old), None) => Some(event(old, Action::Remove)),
+        (Some(old), None) => Some(volume_event(state, old, Action::Remove)),
         (Some(old), Some(new)) if (old.generation, old.node) != (new.generation, new.node) => {
             Some(changed(
-                event(new, Action::Update),
+                volume_event(state, new, Action::Update),
                 GENERATION,
                 &old.generation,
                 &new.generation,
@@ -63,43 +49,62 @@ pub(crate) fn of_volume(
     });
 }
 
-/// Backups of the cluster's state have an event only if they fail.
+fn volume_event(state: &State, volume: &Volume, action: Action) -> Event {
+    let mut event =
+        Event::new(EventSubject::Volume(volume.id), action, &volume.name).labelled(&volume.labels);
+    if let Some(id) = volume.node {
+        let name = state
+            .node(id)
+            .map(hostname)
+            .or(volume.node_hostname.as_deref());
+        event.node = Some(RelatedObject {
+            id,
+            name: name.unwrap_or_default().to_owned(),
+        });
+    }
+    event
+}
+
+/// Adds an event for each volume of the operation. Backups of the cluster's state have an event only if they fail.
 pub(crate) fn of_operation(
     state: &State,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     action: Action,
     events: &mut Vec<Event>,
 ) {
-    let store = row.spec.store().unwrap_or_default();
-    let to = row.spec.target().map_or_else(
+    let store = operation.spec.store().unwrap_or_default();
+    let place = operation.spec.target().map_or_else(
         || format!("store {store}"),
         |node| format!("node {}", node_name(state, node)),
     );
-    let failure = row.failure.as_ref().map(|failure| format!(": {failure}"));
-    let killed = row
+    let failure = operation
+        .failure
+        .as_ref()
+        .map(|failure| format!(": {failure}"));
+    let killed = operation
         .output
         .killed_tasks
         .first()
         .map(|task| format!(", task {task} was killed"));
     let details = format!(
-        "{} {} {to}{}",
-        row.spec.noun(),
-        if row.spec.is_verification() {
+        "{} {} {place}{}",
+        operation.spec.noun(),
+        if operation.spec.is_verification() {
             "from"
         } else {
             "to"
         },
         failure.or(killed).unwrap_or_default()
     );
-    let of_state = (row.spec.volumes.is_empty() && action == Action::Fail)
+    let state_subject = (operation.spec.volumes.is_empty() && action == Action::Fail)
         .then(|| BackupSubject::State(store.to_owned()));
-    let subjects = row
+    let subjects = operation
         .spec
         .volumes
         .iter()
         .cloned()
         .map(BackupSubject::Volume)
-        .chain(of_state);
+        .chain(state_subject);
     events.extend(
         subjects.filter_map(|subject| of_subject(state, &subject, action, details.clone())),
     );

@@ -1,5 +1,7 @@
-//! The first node of a volume. A name without a pinned volume may still have data on the nodes, and the first binding
-//! follows that data. If several nodes have some, it follows the slot's last task, or waits for `volume adopt`.
+//! Chooses the first node of a plain named volume.
+//!
+//! A name without a pinned volume may still have data on the nodes, and the first binding follows that data. The node
+//! of the slot's last task comes first. Otherwise, if several nodes have data, the task waits for `volume adopt`.
 
 use muster_types::{
     host_storage::HostStorage,
@@ -24,12 +26,12 @@ impl Pins<'_> {
         mounted: &MountedVolume<'_>,
     ) -> Result<VolumeLocation, VolumeObstacle> {
         let name = &*mounted.name;
-        let at = |node| VolumeLocation::Unbound {
+        let with_data_on = |node| VolumeLocation::Unbound {
             data: Some(node),
             is_provisional: self.may_be_elsewhere(mounted, node),
         };
         if let Some(node) = self.last_used(service, slot, name) {
-            return Ok(at(node));
+            return Ok(with_data_on(node));
         }
         // A restored state does not know the volume, and the node that it was moved to has not reported.
         let copies = || self.state.volumes().copies(name);
@@ -51,23 +53,25 @@ impl Pins<'_> {
                 data: None,
                 is_provisional: self.has_silent_node(),
             }),
-            [only] if self.suits(service, *only) => Ok(at(*only)),
+            [only] if self.suits(service, *only) => Ok(with_data_on(*only)),
             // A global service, for example, makes copies everywhere.
             _ if self.is_used_per_node(name) => Ok(VolumeLocation::Unbound {
                 data: None,
                 is_provisional: true,
             }),
-            [only] => Ok(at(*only)),
+            [only] => Ok(with_data_on(*only)),
             several => Err(self.choice_between(several)),
         }
     }
 
+    /// Returns whether the node satisfies the service's constraints.
     pub(super) fn suits(&self, service: &Service, node: NodeId) -> bool {
         self.state
             .node(node)
             .is_some_and(|node| constraints::check(&service.template, node).is_ok())
     }
 
+    /// Returns the obstacle that asks a user to choose between the copies on these nodes.
     pub(super) fn choice_between(&self, nodes: &[NodeId]) -> VolumeObstacle {
         let named = nodes.iter().take(NAMED_MAX);
         let mut nodes: Vec<_> = named.map(|node| node_name(self.state, *node)).collect();
@@ -77,17 +81,19 @@ impl Pins<'_> {
 
     /// Returns the node on which the slot last ran with this volume, if it may still have it.
     pub(super) fn last_used(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
-        let known = self.state.volumes();
-        self.last_node(service, slot, name)
-            .filter(|node| !known.is_surveyed(*node) || known.copy(name, *node).is_some())
+        let volume_state = self.state.volumes();
+        self.last_node(service, slot, name).filter(|node| {
+            !volume_state.is_surveyed(*node) || volume_state.copy(name, *node).is_some()
+        })
     }
 
+    /// Returns the node on which the slot last ran with this volume, in this cluster or before that in Swarm.
     pub(super) fn last_node(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
         let state = self.state;
-        let ran = state.tasks_of_slot(service.id, slot).filter(|task| {
+        let started = state.tasks_of_slot(service.id, slot).filter(|task| {
             has_started(task) && volumes::of_task(state, task).any(|mounted| mounted.name == name)
         });
-        let Some(last) = ran.max_by_key(|task| (task.created_at, task.id)) else {
+        let Some(last) = started.max_by_key(|task| (task.created_at, task.id)) else {
             return self.node_in_swarm(service, slot);
         };
         last.node_id.filter(|node| state.node(*node).is_some())
@@ -100,6 +106,7 @@ impl Pins<'_> {
         (!has_run && self.state.node(node).is_some()).then_some(node)
     }
 
+    /// Returns whether another node than `node` may have data of the volume. Its binding is then provisional.
     pub(super) fn may_be_elsewhere(&self, mounted: &MountedVolume<'_>, node: NodeId) -> bool {
         let state = self.state;
         let name = &*mounted.name;
@@ -113,7 +120,7 @@ impl Pins<'_> {
             Some(HostStorage::Volume(_)) => state.tasks().any(|task| {
                 task.is_active()
                     && task.node_id.is_some_and(|other| other != node)
-                    && volumes::of_task(state, task).any(|one| one.name == name)
+                    && volumes::of_task(state, task).any(|other_mount| other_mount.name == name)
             }),
         }
     }
@@ -124,6 +131,7 @@ impl Pins<'_> {
             .get_or_init(|| volumes::silent_nodes(self.state).next().is_some())
     }
 
+    /// Returns whether some service mounts the volume without pinning it, and so may leave a copy on any node.
     fn is_used_per_node(&self, name: &str) -> bool {
         let mut mounted = self.state.services().flat_map(|service| {
             volumes::of_slot(self.state, service, &service.template, Slot::Number(1))

@@ -1,4 +1,13 @@
-//! The policies of backups, and the backups that are due.
+//! The backup policies that are in effect, and the scheduled backups and verifications that are due.
+//!
+//! The leader calls [`due`] and proposes its commands. Each *subject* (a volume, the verification of a volume, or the
+//! cluster's state in one store) has a record with a cursor, which holds its next due time. The cursors are
+//! replicated, so a new leader continues the schedules.
+//!
+//! Invariants:
+//! - No scheduled run begins on a node that another backup, move or verification keeps busy.
+//! - A run that cannot begin stays due.
+//! - No scheduled run writes to a store that is read-only, or that a restored cluster has inherited.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,14 +44,15 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_hours(23);
 pub const CHECK_PARTS: u32 = 28;
 /// Time after its due time at which a backup is overdue, unless the next due time comes first.
 const OVERDUE_AFTER: Duration = Duration::from_hours(1);
-/// The same for a backup that is in progress.
+/// Time after its start at which a backup that is still in progress is overdue.
 const OVERDUE_IN_PROGRESS: Duration = Duration::from_hours(6);
 /// Bounds of the delay before a failed run is repeated. It doubles with each attempt.
 const RETRY_FIRST: Duration = Duration::from_mins(5);
 const RETRY_MAX: Duration = Duration::from_hours(1);
-/// Time after its due time in which a run that stops tasks is repeated. The schedule says when an outage is acceptable.
+/// Time after its due time in which a failed run that stops tasks is retried. Later, the outage would fall outside the
+/// time that the schedule has chosen for it.
 const RETRY_WINDOW_OF_STOP: Duration = Duration::from_hours(1);
-/// A clock that was set back by less repeats no run. After a larger step, the schedule follows it.
+/// Largest backward step of the clock that repeats no run. After a larger step, the schedule follows the clock.
 const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
 
 /// The policies that are in effect.
@@ -70,22 +80,22 @@ pub fn policies(state: &State) -> Policies {
             policies.insert(BackupSubject::Volume(name), (policy, settings.source));
         }
     }
-    let verifications = policies.iter().filter_map(|(subject, (policy, source))| {
-        let (BackupSubject::Volume(name), Some(schedule)) =
-            (subject, &policy.verification.schedule)
-        else {
-            return None;
-        };
-        let policy = BackupPolicy {
-            schedule: Some(schedule.clone()),
-            ..policy.clone()
-        };
-        Some((
-            BackupSubject::Verification(name.clone()),
-            (policy, source.clone()),
-        ))
-    });
-    policies.extend(verifications.collect::<Vec<_>>());
+    let mut verifications = Vec::new();
+    for (subject, (policy, source)) in &policies {
+        if let BackupSubject::Volume(name) = subject
+            && let Some(schedule) = &policy.verification.schedule
+        {
+            let policy = BackupPolicy {
+                schedule: Some(schedule.clone()),
+                ..policy.clone()
+            };
+            verifications.push((
+                BackupSubject::Verification(name.clone()),
+                (policy, source.clone()),
+            ));
+        }
+    }
+    policies.extend(verifications);
     for store in state
         .operations()
         .stores
@@ -121,7 +131,7 @@ pub fn scheduled_policies(state: &State, now: Timestamp) -> Policies {
     policies
 }
 
-/// Returns what a backup or a verification records its result for, in the order of its volumes.
+/// Returns the subjects for which a backup or a verification records its result, in the order of its volumes.
 #[must_use]
 pub fn subjects(spec: &OperationSpec) -> Vec<BackupSubject> {
     let names = spec.volumes.iter().cloned();
@@ -137,23 +147,24 @@ pub fn subjects(spec: &OperationSpec) -> Vec<BackupSubject> {
     }
 }
 
+/// Returns the active operation that backs up or verifies the subject.
 #[must_use]
-pub fn in_progress<'a>(state: &'a State, of: &BackupSubject) -> Option<&'a VolumeOperation> {
+pub fn in_progress<'a>(state: &'a State, subject: &BackupSubject) -> Option<&'a VolumeOperation> {
     state
         .operations()
         .active
         .iter()
-        .find(|one| subjects(&one.spec).contains(of))
+        .find(|operation| subjects(&operation.spec).contains(subject))
 }
 
-/// Returns one subject's share of a backup. `checks` reads its whole repository back.
+/// Returns one subject's part of a backup. With `checks_all`, the backup also reads its whole repository back.
 #[must_use]
 pub fn part(
     view: ClusterView<'_>,
     subject: &BackupSubject,
     mut policy: BackupPolicy,
     run: Option<DueRun>,
-    checks: bool,
+    checks_all: bool,
 ) -> BackupPart {
     let record = view
         .state
@@ -164,11 +175,11 @@ pub fn part(
     let maintenance = if view.state.operations().is_inherited(&policy.store) {
         policy.keep = Retention::default();
         Maintenance::None
-    } else if checks || record.is_damaged {
+    } else if checks_all || record.is_damaged {
         Maintenance::All
     } else if record
         .maintained_at
-        .is_some_and(|at| at + MAINTENANCE_INTERVAL <= view.now)
+        .is_some_and(|maintained_at| maintained_at + MAINTENANCE_INTERVAL <= view.now)
     {
         Maintenance::Part(record.checks_passed % CHECK_PARTS)
     } else {
@@ -182,21 +193,19 @@ pub fn part(
     }
 }
 
-/// Returns the spec of a backup. `others` has the further volumes.
+/// Returns the spec of a backup of one subject. `others` has the volumes that are backed up together with it.
 #[must_use]
 pub fn spec(
     id: OperationId,
-    (
-        subject,
-        BackupPart {
-            policy,
-            run,
-            maintenance,
-        },
-    ): (&BackupSubject, BackupPart),
+    (subject, first_part): (&BackupSubject, BackupPart),
     others: Vec<(String, BackupPart)>,
     reason: BackupReason,
 ) -> OperationSpec {
+    let BackupPart {
+        policy,
+        run,
+        maintenance,
+    } = first_part;
     let (names, others): (Vec<_>, _) = others.into_iter().unzip();
     let volumes = match subject {
         BackupSubject::State(_) => Vec::new(),
@@ -219,8 +228,21 @@ pub fn spec(
     }
 }
 
-/// Returns `None` for a verification that cannot begin yet.
-fn scheduled(
+/// Returns the subject's part of a scheduled backup, or `None` if the subject has no policy.
+fn scheduled_part(
+    view: ClusterView<'_>,
+    policies: &Policies,
+    subject: &BackupSubject,
+) -> Option<BackupPart> {
+    let (policy, _) = policies.get(subject)?;
+    let record = view.state.operations().record(subject);
+    let cursor = record.and_then(|record| record.cursor.as_ref());
+    let run = cursor.and_then(|cursor| cursor.due(view.now));
+    Some(part(view, subject, policy.clone(), run, false))
+}
+
+/// Returns the spec of the subject's scheduled run, or `None` for a verification that cannot begin yet.
+fn scheduled_spec(
     view: ClusterView<'_>,
     policies: &Policies,
     id: OperationId,
@@ -228,30 +250,17 @@ fn scheduled(
 ) -> Option<OperationSpec> {
     let state = view.state;
     let (policy, _) = policies.get(subject)?;
-    let part_of = |subject: &BackupSubject| {
-        let cursor = state
-            .operations()
-            .record(subject)
-            .and_then(|record| record.cursor.as_ref());
-        let run = cursor.and_then(|cursor| cursor.due(view.now));
-        Some(part(
-            view,
-            subject,
-            policies.get(subject)?.0.clone(),
-            run,
-            false,
-        ))
-    };
+    let first_part = scheduled_part(view, policies, subject)?;
     let others = match subject {
         BackupSubject::Verification(name) => {
-            state
+            // There is nothing to verify before the first successful backup.
+            let record = state
                 .operations()
-                .record(&BackupSubject::Volume(name.clone()))?
-                .success
-                .as_ref()?;
+                .record(&BackupSubject::Volume(name.clone()))?;
+            record.success.as_ref()?;
             let request = VerificationRequest {
                 store: policy.store.clone(),
-                run: part_of(subject)?.run,
+                run: first_part.run,
                 ..VerificationRequest::default()
             };
             return verification::spec(view, policies, id, name, request).ok();
@@ -261,26 +270,31 @@ fn scheduled(
         }
         BackupSubject::Volume(_) | BackupSubject::State(_) => Vec::new(),
     };
-    let others = others
-        .into_iter()
-        .filter_map(|name| Some((name.clone(), part_of(&BackupSubject::Volume(name))?)));
+    let mut other_parts = Vec::new();
+    for name in others {
+        if let Some(other_part) =
+            scheduled_part(view, policies, &BackupSubject::Volume(name.clone()))
+        {
+            other_parts.push((name, other_part));
+        }
+    }
     Some(spec(
         id,
-        (subject, part_of(subject)?),
-        others.collect(),
+        (subject, first_part),
+        other_parts,
         BackupReason::Schedule,
     ))
 }
 
-/// Returns the first due time that no success has followed. It may lie ahead.
+/// Returns the first due time that no success has followed. It may be in the future.
 #[must_use]
 pub fn awaited_since(record: &BackupRecord) -> Option<Timestamp> {
     let next = record.cursor.as_ref()?.next;
     Some(record.unmet.unwrap_or(next))
 }
 
-/// Returns whether the store lacks services that a backup in progress belongs to. A recovery from the store
-/// alone would then have the data, but not its service.
+/// Returns whether the store needs a new backup of the cluster's state to go with a volume's backup in progress.
+/// Without it, a recovery from the store alone could have the data, but not its service.
 pub(super) fn lacks_state(state: &State, store: &str) -> bool {
     if state.operations().is_inherited(store) {
         return false;
@@ -292,20 +306,26 @@ pub(super) fn lacks_state(state: &State, store: &str) -> bool {
         return true;
     };
     let mut active = state.operations().active.iter();
-    active.any(|one| {
-        one.reader().is_some() && one.spec.store() == Some(store) && one.started_at > *attempted_at
-    }) && (record.is_some_and(|record| record.failure.is_some() || record.is_outdated)
+    let has_later_backup = active.any(|operation| {
+        operation.reader().is_some()
+            && operation.spec.store() == Some(store)
+            && operation.started_at > *attempted_at
+    });
+    if !has_later_backup {
+        return false;
+    }
+    record.is_some_and(|record| record.failure.is_some() || record.is_outdated)
         || state
             .services()
             .any(|service| service.updated_at >= *attempted_at)
         || state
             .volumes()
             .pinned()
-            .any(|volume| volume.created_at >= *attempted_at))
+            .any(|volume| volume.created_at >= *attempted_at)
 }
 
-/// Returns whether a node that is down has missed a new generation, and the store's latest state has too. That
-/// state may not even list the node with the later data.
+/// Returns whether a node that is down has missed a new generation of a volume, and the store's latest backup of the
+/// state has missed it too. That backup may not even list the node with the newer data.
 fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
     let state = view.state;
     let subject = BackupSubject::State(store.to_owned());
@@ -319,7 +339,7 @@ fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
             .any(|(node, _)| state.volumes().to_supersede_on(node).next().is_some())
 }
 
-/// Returns whether the store's latest state has former keys, or access that has been revoked.
+/// Returns whether the store's latest backup of the state has former keys, or access that has been revoked.
 fn lacks_access(state: &State, subject: &BackupSubject) -> bool {
     let record = state.operations().record(subject);
     let attempt = record.and_then(|record| record.attempt.as_ref());
@@ -327,41 +347,43 @@ fn lacks_access(state: &State, subject: &BackupSubject) -> bool {
 }
 
 /// Returns whether a scheduled run has failed, and the time for its next attempt has come.
-fn is_retry_due(view: ClusterView<'_>, of: &BackupSubject, policy: &BackupPolicy) -> bool {
+fn is_retry_due(view: ClusterView<'_>, subject: &BackupSubject, policy: &BackupPolicy) -> bool {
     let operations = view.state.operations();
     let Some(BackupRecord {
         unmet: Some(unmet),
         attempt: Some((attempted_at, _)),
         failure: Some(failure),
         ..
-    }) = operations.record(of)
+    }) = operations.record(subject)
     else {
         return false;
     };
     let attempts = || {
         operations
             .newest_first()
-            .filter(|one| subjects(&one.spec).contains(of))
+            .filter(|operation| subjects(&operation.spec).contains(subject))
     };
     let is_cancelled = attempts()
         .next()
-        .is_some_and(|one| one.failure == Some(OperationFailure::Cancelled));
-    let latest_due = attempts().find_map(|one| {
-        Some(
-            one.spec
-                .backup_parts()
-                .into_iter()
-                .find_map(|part| part.run)?
-                .due,
-        )
+        .is_some_and(|operation| operation.failure == Some(OperationFailure::Cancelled));
+    let latest_due = attempts().find_map(|operation| {
+        let run = operation
+            .spec
+            .backup_parts()
+            .into_iter()
+            .find_map(|part| part.run)?;
+        Some(run.due)
     });
     let due = latest_due.unwrap_or(*unmet);
-    // Damage does not pass, and each attempt would read the whole repository, as a verification does.
-    !matches!(failure, OperationFailure::Damaged(_))
-        && !matches!(of, BackupSubject::Verification(_))
-        && !is_cancelled
-        && (policy.method != BackupMethod::Stop || view.now < due + RETRY_WINDOW_OF_STOP)
-        && *attempted_at + attempted_at.since(due).clamp(RETRY_FIRST, RETRY_MAX) <= view.now
+    // A retry does not repair damage. It would read the whole repository again, as a verification does.
+    let is_futile = matches!(failure, OperationFailure::Damaged(_))
+        || matches!(subject, BackupSubject::Verification(_));
+    if is_futile || is_cancelled {
+        return false;
+    }
+    let is_in_window = policy.method != BackupMethod::Stop || view.now < due + RETRY_WINDOW_OF_STOP;
+    let delay = attempted_at.since(due).clamp(RETRY_FIRST, RETRY_MAX);
+    is_in_window && *attempted_at + delay <= view.now
 }
 
 /// Returns the commands that follow the schedules. A node makes one scheduled backup at a time, and so does a service
@@ -375,27 +397,30 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
     let operations = state.operations();
     let policies = scheduled_policies(state, now);
     // An operation that waits for a disruption budget must not hold up the backups of other services.
-    let working = operations
-        .active
-        .iter()
-        .filter(|row| crate::services::members::check_next_step(state, Some(view), row).is_ok());
-    let mut disturbed: BTreeSet<_> = working
+    let working = operations.active.iter().filter(|operation| {
+        crate::services::members::check_next_step(state, Some(view), operation).is_ok()
+    });
+    let mut disrupted_services: BTreeSet<_> = working
         .clone()
-        .flat_map(|row| {
-            crate::services::members::with_volumes(state, row.reader(), &row.spec.volumes)
+        .flat_map(|operation| {
+            crate::services::members::with_volumes(
+                state,
+                operation.reader(),
+                &operation.spec.volumes,
+            )
         })
         .collect();
-    let mut busy: BTreeSet<NodeId> = working.filter_map(node_of).collect();
-    let all: BTreeSet<_> = operations
+    let mut busy_nodes: BTreeSet<NodeId> = working.filter_map(busy_node).collect();
+    let subjects: BTreeSet<_> = operations
         .records()
         .map(|(subject, _)| subject)
         .chain(policies.keys().cloned())
         .collect();
     let cursor_of = |subject: &BackupSubject| operations.record(subject)?.cursor.as_ref();
-    let mut all: Vec<_> = all.into_iter().collect();
-    all.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
+    let mut subjects: Vec<_> = subjects.into_iter().collect();
+    subjects.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
     let mut commands = backup_settings::changes(state);
-    for subject in all {
+    for subject in subjects {
         let policy = policies.get(&subject).map(|(policy, _)| policy);
         let cursor = cursor_of(&subject);
         let schedule = policy.and_then(|policy| policy.schedule.as_ref());
@@ -414,48 +439,48 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         let (Some(policy), Some(cursor)) = (policy, cursor) else {
             continue;
         };
-        // The run that it has missed begins after the decision.
+        // The runs of an inherited store stay due until the operator has decided whose store it is.
         if operations.is_inherited(&policy.store) {
             continue;
         }
-        let is_needed = matches!(
+        let needs_state_backup = matches!(
             &subject,
             BackupSubject::State(store)
                 if lacks_state(state, store) || lacks_supersession(view, store) || lacks_access(state, &subject)
         );
-        if (cursor.due(now).is_some() || is_needed || is_retry_due(view, &subject, policy))
-            && let Some(spec) = scheduled(
+        if (cursor.due(now).is_some() || needs_state_backup || is_retry_due(view, &subject, policy))
+            && let Some(spec) = scheduled_spec(
                 view,
                 &policies,
                 OperationId::from_bits(ids.task_id().bits()),
                 &subject,
             )
         {
-            let own = spec
+            let volume_node = spec
                 .volumes
                 .first()
                 .and_then(|name| state.volumes().get(name)?.node);
-            let node = spec.writer().or(own);
+            let node = spec.writer().or(volume_node);
             let services = crate::services::members::with_volumes(
                 state,
-                own.filter(|_| !spec.is_verification()),
+                volume_node.filter(|_| !spec.is_verification()),
                 &spec.volumes,
             );
-            let is_begun = |command: &OperationCommand| {
+            let begins_same_volume = |command: &OperationCommand| {
                 matches!(
                     command,
-                    OperationCommand::Begin(other)
-                        if other.volumes.iter().any(|name| spec.has_volume(name))
+                    OperationCommand::Begin(begun)
+                        if begun.volumes.iter().any(|name| spec.has_volume(name))
                 )
             };
-            if node
-                .is_none_or(|node| liveness.of(node) == NodeState::Ready && !busy.contains(&node))
-                && !commands.iter().any(is_begun)
-                && services.is_disjoint(&disturbed)
+            if node.is_none_or(|node| {
+                liveness.of(node) == NodeState::Ready && !busy_nodes.contains(&node)
+            }) && !commands.iter().any(begins_same_volume)
+                && services.is_disjoint(&disrupted_services)
                 && moves::check_beginning(state, &spec).is_ok()
             {
-                busy.extend(node);
-                disturbed.extend(services);
+                busy_nodes.extend(node);
+                disrupted_services.extend(services);
                 commands.push(OperationCommand::Begin(spec));
                 continue;
             }
@@ -468,32 +493,37 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
 }
 
 /// Returns the node whose disk a backup, a move or a verification keeps busy.
-fn node_of(row: &VolumeOperation) -> Option<NodeId> {
-    row.reader()
-        .or(row.spec.writer().filter(|_| {
-            row.spec.is_verification() && row.step == crate::state::OperationStep::Copy
-        }))
+fn busy_node(operation: &VolumeOperation) -> Option<NodeId> {
+    let is_restoring =
+        operation.spec.is_verification() && operation.step == crate::state::OperationStep::Copy;
+    match operation.reader() {
+        Some(node) => Some(node),
+        None if is_restoring => operation.spec.writer(),
+        None => None,
+    }
 }
 
+/// Returns whether the subject is overdue, and its record does not say so yet.
 fn becomes_overdue(
     view: ClusterView<'_>,
     subject: &BackupSubject,
     cursor: &ScheduleCursor,
 ) -> bool {
-    let record = view
-        .state
-        .operations()
-        .record(subject)
-        .filter(|record| !record.is_overdue);
-    record
-        .and_then(awaited_since)
-        .is_some_and(|since| match in_progress(view.state, subject) {
-            Some(running) => running.started_at + OVERDUE_IN_PROGRESS <= view.now,
-            None => {
-                since <= view.now
-                    && (since + OVERDUE_AFTER)
-                        .min(ScheduleCursor::new(&cursor.schedule, since).next)
-                        <= view.now
-            }
-        })
+    let Some(record) = view.state.operations().record(subject) else {
+        return false;
+    };
+    if record.is_overdue {
+        return false;
+    }
+    let Some(since) = awaited_since(record) else {
+        return false;
+    };
+    if let Some(running) = in_progress(view.state, subject) {
+        return running.started_at + OVERDUE_IN_PROGRESS <= view.now;
+    }
+    if view.now < since {
+        return false;
+    }
+    let next_due = ScheduleCursor::new(&cursor.schedule, since).next;
+    (since + OVERDUE_AFTER).min(next_due) <= view.now
 }

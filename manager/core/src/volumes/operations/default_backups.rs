@@ -1,6 +1,7 @@
-//! The backups of data for which no schedule is in effect: a daily snapshot, as soon as the cluster has a store.
+//! Gives each volume with data and no schedule a daily backup, as soon as the cluster has a writable store.
 //!
-//! They are derived from the state, and are no settings of the volume. Their retention removes no other backup.
+//! Default backups are derived from the state, and are never stored as settings of the volume. Their retention removes
+//! only other default backups.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,7 +21,7 @@ const CRON: &str = "0 3 * * *";
 const KEEP: [(&str, u32); 2] = [("daily", 7), ("weekly", 4)];
 /// Time until the first backup. It lets a new database finish its setup, and a user choose other settings.
 const FIRST_DELAY: Duration = Duration::from_mins(5);
-/// Time for which the volumes of an upgraded cluster are announced. Their store may lack the room.
+/// Time for which an upgraded cluster announces default backups before it begins them. Its store may lack the room.
 const NOTICE: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,8 +46,8 @@ impl DefaultBackup {
     }
 }
 
-/// Returns whether the leader has to begin the default backups. A cluster without data stays readable by the previous
-/// version.
+/// Returns whether the leader has to record the beginning of default backups. It does not in a cluster without data,
+/// so the previous version can still read such a cluster's state.
 #[must_use]
 pub fn are_due(state: &State) -> bool {
     state.operations().default_backups.is_none()
@@ -81,33 +82,34 @@ fn of_volume(
 ) -> Option<DefaultBackup> {
     let stores = &state.operations().stores;
     let is_writable = |store: &&BackupStore| !store.is_read_only;
-    let named = settings
+    let configured_store = settings
         .and_then(|settings| stores.get(&settings.policy.store))
         .filter(is_writable);
     if let Some(settings) = settings {
         let has_schedule = settings.policy.schedule.is_some() && !settings.is_paused;
-        if settings.policy.declines_default || has_schedule && named.is_some() {
+        if settings.policy.declines_default || has_schedule && configured_store.is_some() {
             return None;
         }
     }
-    // A further store must not take the backups from the one that has them.
+    // Prefer the store of the latest backup, so adding a store does not move the backups.
     let record = state
         .operations()
         .record(&BackupSubject::Volume(volume.name.clone()));
     let last_store = record.and_then(|record| Some(&record.success.as_ref()?.1));
     let writable = stores.values().filter(is_writable);
-    let best = writable.min_by_key(|store| (store.is_inherited, Some(&store.name) != last_store));
-    let Some(store) = named.or(best) else {
+    let preferred_store =
+        writable.min_by_key(|store| (store.is_inherited, Some(&store.name) != last_store));
+    let Some(store) = configured_store.or(preferred_store) else {
         return Some(DefaultBackup::NoStore);
     };
-    let policy = policy(store);
+    let policy = default_policy(store);
     Some(match end_of_notice(state, volume, now) {
         Some(begins_at) => DefaultBackup::Announced { policy, begins_at },
         None => DefaultBackup::Daily(policy),
     })
 }
 
-fn policy(store: &BackupStore) -> BackupPolicy {
+fn default_policy(store: &BackupStore) -> BackupPolicy {
     let schedule = Schedule {
         cron: CRON.to_owned(),
         time_zone: TIME_ZONE_DEFAULT.to_owned(),
@@ -122,7 +124,8 @@ fn policy(store: &BackupStore) -> BackupPolicy {
     }
 }
 
-/// Returns `None` unless the volume is being announced. A backup on demand ends that early.
+/// Returns when the volume's default backups begin, if they are still only announced. A backup on demand ends the
+/// notice early.
 fn end_of_notice(state: &State, volume: &Volume, now: Timestamp) -> Option<Timestamp> {
     let operations = state.operations();
     // The leader is about to record the beginning.
@@ -131,11 +134,12 @@ fn end_of_notice(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
     };
     let record = operations.record(&BackupSubject::Volume(volume.name.clone()));
     let success = record.and_then(|record| record.success.as_ref());
-    let has_backup = success.is_some_and(|(at, _)| *at >= begun.since);
+    let has_backup = success.is_some_and(|(succeeded_at, _)| *succeeded_at >= begun.since);
     let end = begun.since + NOTICE;
     // A clock that was ahead at the beginning must not prolong the notice.
     let is_open = now < end && begun.since < now + NOTICE;
-    (begun.had_store && volume.created_at <= begun.since && !has_backup && is_open).then_some(end)
+    let predates_notice = begun.had_store && volume.created_at <= begun.since;
+    (predates_notice && !has_backup && is_open).then_some(end)
 }
 
 /// Returns the cursor with which a schedule begins. A default backup does not wait for the night.

@@ -1,4 +1,8 @@
-//! Decides the next command of an operation from its row and from what its jobs report. It remembers nothing.
+//! Decides the next command of an operation on volumes.
+//!
+//! The leader calls [`next`] with the operation's row and the latest reports of its jobs, and proposes the result.
+//! The driver remembers nothing between calls, so a new leader decides as the former one would. A failure takes
+//! precedence over the completion of a step, and that over a note of progress.
 
 use std::time::Duration;
 
@@ -17,7 +21,8 @@ use crate::{
     volumes::node_name,
 };
 
-/// Time for which a backup or a restore outlasts the lease of its node, unless tasks wait for it.
+/// Time for which the node of a backup or a restore may be down before the operation fails. There is no such grace
+/// while tasks wait for the operation.
 const DOWN_MAX: Duration = Duration::from_secs(30);
 /// Bounds of the interval between two notes of progress in the log. It grows with the age of the step.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -42,7 +47,7 @@ pub enum JobState {
     Done,
 }
 
-/// The default stands for a job that has not reported.
+/// What a job has last reported. The default value stands for a job that has not reported.
 #[derive(Clone, Debug, Default)]
 pub struct JobReport {
     pub state: JobState,
@@ -54,144 +59,172 @@ pub struct JobReport {
     pub awaits_permission: bool,
 }
 
-/// `reader` is the job at the source or on the leader, and `writer` the one at the target.
+/// Returns the operation's next command, or `None` if it has to wait.
+///
+/// `reader` is the report of the job at the source or on the leader, and `writer` that of the job at the target.
 #[must_use]
 pub fn next(
     view: ClusterView<'_>,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     reader: &JobReport,
     writer: &JobReport,
 ) -> Option<OperationCommand> {
-    let id = row.spec.id;
-    let step = row.step;
-    let fail = |failure| Some(OperationCommand::Fail { id, failure });
+    let id = operation.spec.id;
     if let Some(failure) = writer
         .failure
         .clone()
         .or_else(|| reader.failure.clone())
-        .or_else(|| failure(view, row))
+        .or_else(|| detect_failure(view, operation))
     {
-        return fail(failure);
+        return Some(OperationCommand::Fail { id, failure });
     }
     // A new leader first has to see the target.
-    let is_seen = row
+    let is_target_ready = operation
         .spec
         .writer()
         .is_none_or(|node| view.liveness.of(node) == NodeState::Ready);
-    if is_seen && is_complete(view, row, reader.state, writer.state) {
-        let is_up = |task: &&Task| {
-            task.node_id
-                .is_some_and(|node| view.liveness.of(node) != NodeState::Down)
-        };
-        let is_late = row.step_at.max(row.progress_at) + STOP_WAIT_MAX <= view.now;
-        if let Err(exceeded) = members::check_next_step(view.state, Some(view), row) {
-            let gives_up = is_late || exceeded.unavailable.is_none();
-            return fail(OperationFailure::Job(exceeded.to_string())).filter(|_| gives_up);
-        }
-        if let Some(task) = row.jobs_to_finish(view.state).find(is_up) {
-            return is_late.then(|| OperationCommand::Fail {
-                id,
-                failure: OperationFailure::Job(format!(
-                    "task {} has kept using the volume for an hour; try again once it has \
-                     finished",
-                    task.name()
-                )),
-            });
-        }
-        return match check_target(view, row) {
-            Ok(()) => Some(OperationCommand::Advance {
-                id,
-                step,
-                output: StepOutput {
-                    file_paths: writer.output.file_paths.clone(),
-                    ..output(view.state, row, reader)
-                },
-            }),
-            Err(failure) => fail(failure),
-        };
+    if is_target_ready && is_complete(view, operation, reader.state, writer.state) {
+        return advance(view, operation, reader, writer);
     }
-    let JobReport {
-        done_bytes,
-        total_bytes,
-        ..
-    } = *if row.spec.reads_store() {
+    let report = if operation.spec.reads_store() {
         writer
     } else {
         reader
     };
-    let interval =
-        (view.now.since(row.step_at) / 60).clamp(PROGRESS_INTERVAL_MIN, PROGRESS_INTERVAL_MAX);
-    let is_news = done_bytes > 0
-        && done_bytes != row.done_bytes
-        && (!row.holds_volumes() || row.output.is_direct);
-    (is_news && row.progress_at + interval <= view.now).then_some(OperationCommand::Progress {
+    note_progress(view, operation, report)
+}
+
+/// Returns the command that ends a complete step, or `None` while the next step may not stop the tasks yet.
+fn advance(
+    view: ClusterView<'_>,
+    operation: &VolumeOperation,
+    reader: &JobReport,
+    writer: &JobReport,
+) -> Option<OperationCommand> {
+    let id = operation.spec.id;
+    let has_waited_too_long =
+        operation.step_at.max(operation.progress_at) + STOP_WAIT_MAX <= view.now;
+    if let Err(exceeded) = members::check_next_step(view.state, Some(view), operation) {
+        let gives_up = has_waited_too_long || exceeded.unavailable.is_none();
+        if !gives_up {
+            return None;
+        }
+        let failure = OperationFailure::Job(exceeded.to_string());
+        return Some(OperationCommand::Fail { id, failure });
+    }
+    let running_job = operation.jobs_to_finish(view.state).find(|task| {
+        task.node_id
+            .is_some_and(|node| view.liveness.of(node) != NodeState::Down)
+    });
+    if let Some(task) = running_job {
+        if !has_waited_too_long {
+            return None;
+        }
+        let failure = OperationFailure::Job(format!(
+            "task {} has kept using the volume for an hour; try again once it has finished",
+            task.name()
+        ));
+        return Some(OperationCommand::Fail { id, failure });
+    }
+    if let Err(failure) = check_target(view, operation) {
+        return Some(OperationCommand::Fail { id, failure });
+    }
+    Some(OperationCommand::Advance {
         id,
-        done_bytes,
-        total_bytes,
+        step: operation.step,
+        output: StepOutput {
+            file_paths: writer.output.file_paths.clone(),
+            ..step_output(view.state, operation, reader)
+        },
     })
 }
 
-fn output(state: &State, row: &VolumeOperation, reader: &JobReport) -> StepOutput {
+/// Returns the command that records the job's progress, if that has changed and the last note is old enough.
+fn note_progress(
+    view: ClusterView<'_>,
+    operation: &VolumeOperation,
+    report: &JobReport,
+) -> Option<OperationCommand> {
+    let step_age = view.now.since(operation.step_at);
+    let interval = (step_age / 60).clamp(PROGRESS_INTERVAL_MIN, PROGRESS_INTERVAL_MAX);
+    let has_changed = report.done_bytes > 0 && report.done_bytes != operation.done_bytes;
+    let records_progress = !operation.holds_volumes() || operation.output.is_direct;
+    let is_due = has_changed && records_progress && operation.progress_at + interval <= view.now;
+    is_due.then_some(OperationCommand::Progress {
+        id: operation.spec.id,
+        done_bytes: report.done_bytes,
+        total_bytes: report.total_bytes,
+    })
+}
+
+/// Returns the reader's output. After the step `Stop`, it also names the writing tasks that had to be killed.
+fn step_output(state: &State, operation: &VolumeOperation, reader: &JobReport) -> StepOutput {
     let mut output = reader.output.clone();
-    if let (OperationStep::Stop, Some(node), Some((stopped, _))) =
-        (row.step, row.reader(), &row.stopped)
+    if operation.step == OperationStep::Stop
+        && let Some(node) = operation.reader()
+        && let Some((stopped, _)) = &operation.stopped
     {
         let killed = state.tasks_of_node(node).filter(|task| {
             task.status.exit_code == Some(EXIT_SIGKILL)
                 && task.version > *stopped
                 && !task.status.removed
-                && volumes::of_task(state, task)
-                    .any(|one| row.spec.has_volume(&one.name) && one.mount.is_exclusive())
+                && volumes::of_task(state, task).any(|mounted| {
+                    operation.spec.has_volume(&mounted.name) && mounted.mount.is_exclusive()
+                })
         });
         output.killed_tasks = killed.take(KILLED_MAX).map(Task::name).collect();
     }
     output
 }
 
-fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFailure> {
+/// Returns a failure that no job reports, because only the cluster's state or the clock shows it.
+fn detect_failure(view: ClusterView<'_>, operation: &VolumeOperation) -> Option<OperationFailure> {
     let ClusterView {
         state,
         liveness,
         now,
     } = view;
-    let grace = if row.holds_volumes() || row.spec.store().is_none() {
+    let grace = if operation.holds_volumes() || operation.spec.store().is_none() {
         Duration::ZERO
     } else {
         DOWN_MAX
     };
-    let mut nodes = row.reader().into_iter().chain(row.spec.writer());
-    if let Some(lost) = nodes.find(|node| {
+    let mut nodes = operation
+        .reader()
+        .into_iter()
+        .chain(operation.spec.writer());
+    if let Some(lost_node) = nodes.find(|node| {
         state.node(*node).is_none()
             || liveness
                 .down_since(*node)
                 .is_some_and(|since| since + grace <= now)
     }) {
-        return Some(OperationFailure::NodeLost(node_name(state, lost)));
+        return Some(OperationFailure::NodeLost(node_name(state, lost_node)));
     }
-    let is_unwanted = match row.spec.kind {
+    let is_unwanted = match operation.spec.kind {
         OperationKind::Move { is_drain, .. } => {
             is_drain
-                && row
+                && operation
                     .source
                     .is_some_and(|node| !state.operations().evacuates(node))
         }
         OperationKind::Backup { .. }
         | OperationKind::Restore { .. }
-        | OperationKind::Verification { .. } => row.spec.store().is_some_and(|store| {
+        | OperationKind::Verification { .. } => operation.spec.store().is_some_and(|store| {
             state
                 .operations()
                 .stores
                 .get(store)
-                .is_none_or(|store| store.is_read_only && !row.spec.reads_store())
+                .is_none_or(|store| store.is_read_only && !operation.spec.reads_store())
         }),
     };
     if is_unwanted {
         Some(OperationFailure::Cancelled)
-    } else if !row.is_current(state) {
+    } else if !operation.is_current(state) {
         Some(OperationFailure::Changed)
-    } else if row.holds_volumes()
-        && !row.spec.is_restore()
-        && let Some(exceeded) = row
+    } else if operation.holds_volumes()
+        && !operation.spec.is_restore()
+        && let Some(exceeded) = operation
             .tasks(state)
             .filter(|task| task.status.is_ready())
             .find_map(members::exceeded_budget)
@@ -199,14 +232,15 @@ fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFail
         // A member has failed since this step began, and other tasks may have stopped already.
         Some(OperationFailure::Job(exceeded.to_string()))
     } else {
-        verification::failure(view, row)
-            .or((row.deadline <= now).then_some(OperationFailure::DeadlineExceeded))
+        verification::failure(view, operation)
+            .or((operation.deadline <= now).then_some(OperationFailure::DeadlineExceeded))
     }
 }
 
+/// Returns whether the operation's present step is complete.
 fn is_complete(
     view: ClusterView<'_>,
-    row: &VolumeOperation,
+    operation: &VolumeOperation,
     reader: JobState,
     writer: JobState,
 ) -> bool {
@@ -214,18 +248,20 @@ fn is_complete(
     use OperationKind::{Backup, Move, Restore, Verification};
     use OperationStep as Step;
     let state = view.state;
-    let has_stopped = || row.tasks(state).next().is_none();
-    match (&row.spec.kind, row.step) {
+    let has_stopped = || operation.tasks(state).next().is_none();
+    match (&operation.spec.kind, operation.step) {
         (Move { .. }, Step::Prepare) => writer >= Ready,
         (Move { .. }, Step::Copy) => reader >= Ready,
         (Move { .. }, Step::FinalCopy) => reader == Done && writer == Done,
         (Move { .. } | Backup { .. }, Step::Stop) => has_stopped(),
         (Backup { .. } | Verification { .. }, Step::Prepare) => reader == Done,
         (Verification { .. }, Step::Copy) => writer >= Ready,
-        (Verification { .. }, Step::Start) => verification::has_started(view, row),
+        (Verification { .. }, Step::Start) => verification::has_started(view, operation),
         (Verification { .. }, Step::Check) => writer >= Copied,
         (Verification { .. }, Step::Clean) => writer == Done,
-        (Backup { .. }, Step::Copy) if row.spec.steps().contains(&Step::Stop) => reader >= Ready,
+        (Backup { .. }, Step::Copy) if operation.spec.steps().contains(&Step::Stop) => {
+            reader >= Ready
+        }
         (Backup { .. }, Step::Copy | Step::FinalCopy) => reader >= Copied,
         (Backup { policy, .. }, Step::Upload) => {
             let of_state = BackupSubject::State(policy.store.clone());
@@ -233,13 +269,13 @@ fn is_complete(
                 backups::lacks_state(state, &policy.store)
                     || backups::in_progress(state, &of_state).is_some()
             };
-            reader == Done && (row.source.is_none() || !awaits_state())
+            reader == Done && (operation.source.is_none() || !awaits_state())
         }
         (Restore { .. }, Step::Copy) => writer == Done,
         (Restore { .. }, Step::Stop) => {
             let is_lost =
                 |node| state.node(node).is_none() || view.liveness.of(node) == NodeState::Down;
-            writer == Done && (has_stopped() || row.source.is_some_and(is_lost))
+            writer == Done && (has_stopped() || operation.source.is_some_and(is_lost))
         }
         (Move { .. } | Restore { .. }, Step::Upload)
         | (Restore { .. }, Step::Prepare | Step::FinalCopy)
@@ -248,16 +284,28 @@ fn is_complete(
     }
 }
 
-/// The services and the nodes may have changed during the copy.
-fn check_target(view: ClusterView<'_>, row: &VolumeOperation) -> Result<(), OperationFailure> {
-    let (Some(to), Some(name)) = (
-        row.spec.target().filter(|to| Some(*to) != row.source),
-        row.spec.volumes.first(),
-    ) else {
+/// Checks again that the target can take the volumes. The services and the nodes may have changed during the copy.
+fn check_target(
+    view: ClusterView<'_>,
+    operation: &VolumeOperation,
+) -> Result<(), OperationFailure> {
+    let Some(to) = operation
+        .spec
+        .target()
+        .filter(|to| Some(*to) != operation.source)
+    else {
+        return Ok(());
+    };
+    let Some(name) = operation.spec.volumes.first() else {
         return Ok(());
     };
     let group = VolumeGroup::of(view.state, name);
-    if !row.spec.is_restore() && !group.names.iter().all(|name| row.spec.has_volume(name)) {
+    if !operation.spec.is_restore()
+        && !group
+            .names
+            .iter()
+            .all(|name| operation.spec.has_volume(name))
+    {
         return Err(OperationFailure::Changed);
     }
     group

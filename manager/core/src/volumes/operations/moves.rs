@@ -1,4 +1,12 @@
-//! Which volumes move together, which node takes them, and the next move of a drain.
+//! Decides which volumes move together, which node takes them, and which move a drain makes next.
+//!
+//! [`check_beginning`] guards the beginning of every kind of operation. It reads only replicated state, so `apply`
+//! can repeat the check that the leader has made.
+//!
+//! Invariants:
+//! - The volumes that one slot mounts on one node move together.
+//! - A target must take the volumes together with all their tasks.
+//! - Drains begin a move only while no other move is active.
 
 mod slots;
 
@@ -52,7 +60,7 @@ pub struct VolumeGroup<'a> {
 }
 
 impl<'a> VolumeGroup<'a> {
-    /// Leaves out the volumes that are on another node than `name`.
+    /// Returns the group of the volume `name`. Volumes that are on another node are left out.
     #[must_use]
     pub fn of(state: &'a State, name: &str) -> Self {
         let node_of = |name: &str| state.volumes().get(name).and_then(|volume| volume.node);
@@ -62,11 +70,11 @@ impl<'a> VolumeGroup<'a> {
             names: vec![name.to_owned()],
             services: Vec::new(),
         };
-        while let Some(at) = slots
+        while let Some(index) = slots
             .iter()
             .position(|(_, names)| names.iter().any(|name| group.names.contains(name)))
         {
-            let (service, names) = slots.swap_remove(at);
+            let (service, names) = slots.swap_remove(index);
             group.services.push(service);
             for name in names {
                 if node.is_some() && node_of(&name) == node && !group.names.contains(&name) {
@@ -92,7 +100,7 @@ impl<'a> VolumeGroup<'a> {
             })
             .filter(|task| {
                 volumes::of_task(state, task)
-                    .any(|one| self.names.iter().any(|name| *name == one.name))
+                    .any(|mounted| self.names.iter().any(|name| *name == mounted.name))
             })
             .collect();
         tasks.sort_by_key(|task| {
@@ -113,35 +121,38 @@ impl<'a> VolumeGroup<'a> {
         self.fits(view, node)
             .map_err(|failure| OperationError::Unsuitable {
                 name: self.name(),
-                reason: reason(view.state, node, &failure),
+                reason: describe_failure(view.state, node, &failure),
             })
     }
 
-    /// Swarm would go on with the data that stays behind, also if none of its containers runs now.
+    /// Rejects the move if Docker Swarm still runs one of the services. Swarm would go on with the data that stays
+    /// behind, even if none of its containers runs now.
     fn check_not_held(&self) -> Result<(), OperationError> {
         let held = self
             .services
             .iter()
             .find(|service| service.spec.role == ServiceRole::Held);
-        held.map_or(Ok(()), |held| {
-            Err(OperationError::Unsuitable {
-                name: self.name(),
-                reason: format!(
-                    "service {} uses it in Docker Swarm until `muster import switch`",
-                    held.spec.name
-                ),
-            })
+        let Some(held) = held else {
+            return Ok(());
+        };
+        Err(OperationError::Unsuitable {
+            name: self.name(),
+            reason: format!(
+                "service {} uses it in Docker Swarm until `muster import switch`",
+                held.spec.name
+            ),
         })
     }
 
+    /// Checks that the node is ready and active, suits each service, and has room for all tasks.
     fn fits(&self, view: ClusterView<'_>, node: NodeId) -> Result<(), FilterFailure> {
         let ClusterView {
             state,
             liveness,
             now,
         } = view;
-        let row = state.node(node).ok_or(FilterFailure::NodeDown)?;
-        match (liveness.of(node), row.spec.availability) {
+        let target = state.node(node).ok_or(FilterFailure::NodeDown)?;
+        match (liveness.of(node), target.spec.availability) {
             (NodeState::Down, _) => return Err(FilterFailure::NodeDown),
             (NodeState::Unknown, _) => return Err(FilterFailure::NodeUnknown),
             (NodeState::Ready, Availability::Pause) => return Err(FilterFailure::NodePaused),
@@ -149,7 +160,7 @@ impl<'a> VolumeGroup<'a> {
             (NodeState::Ready, Availability::Active) => {}
         }
         for service in &self.services {
-            schedule::eligible(state, liveness, service, row)?;
+            schedule::eligible(state, liveness, service, target)?;
         }
         let mut placer = Placer::new(state, liveness, now);
         for task in self
@@ -168,17 +179,17 @@ impl<'a> VolumeGroup<'a> {
         self.check_not_held()?;
         let state = view.state;
         let name = self.name();
-        let own = state.volumes().get(&name).and_then(|volume| volume.node);
+        let source = state.volumes().get(&name).and_then(|volume| volume.node);
         let mut fitting = Vec::new();
         let mut reasons = Vec::new();
         for node in state
             .nodes()
             .map(|node| node.id)
-            .filter(|node| Some(*node) != own)
+            .filter(|node| Some(*node) != source)
         {
             match self.fits(view, node) {
                 Ok(()) => fitting.push(node),
-                Err(failure) => reasons.push(reason(state, node, &failure)),
+                Err(failure) => reasons.push(describe_failure(state, node, &failure)),
             }
         }
         if fitting.is_empty() {
@@ -192,7 +203,7 @@ impl<'a> VolumeGroup<'a> {
         let related = slots(state)
             .into_iter()
             .filter(|(_, names)| names.iter().any(|name| self.names.contains(name)));
-        let homes: BTreeSet<NodeId> = related
+        let related_nodes: BTreeSet<NodeId> = related
             .flat_map(|(_, names)| names)
             .filter_map(|name| state.volumes().get(&name)?.node)
             .collect();
@@ -204,7 +215,7 @@ impl<'a> VolumeGroup<'a> {
                     .any(|service| service.id == task.service_id)
             });
             (
-                !homes.contains(node),
+                !related_nodes.contains(node),
                 siblings.count(),
                 active().count(),
                 *node,
@@ -214,7 +225,7 @@ impl<'a> VolumeGroup<'a> {
     }
 }
 
-fn reason(state: &State, node: NodeId, failure: &FilterFailure) -> String {
+fn describe_failure(state: &State, node: NodeId, failure: &FilterFailure) -> String {
     format!(
         "node {} {}",
         node_name(state, node),
@@ -244,19 +255,19 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
     let is_repeated = spec.volumes.is_empty()
         && backups::subjects(spec)
             .first()
-            .is_none_or(|of| backups::in_progress(state, of).is_some());
+            .is_none_or(|subject| backups::in_progress(state, subject).is_some());
     if is_repeated || operations.get(spec.id).is_some() {
         return Err(OperationError::Stale);
     }
     for name in &spec.volumes {
         // A restore is urgent, and cancels other operations.
-        if let Some(other) = operations
+        if let Some(running) = operations
             .of_volume(name)
-            .filter(|other| !spec.is_restore() || other.spec.is_restore())
+            .filter(|running| !spec.is_restore() || running.spec.is_restore())
         {
             return Err(OperationError::Busy {
                 name: name.clone(),
-                operation: other.spec.noun().to_owned(),
+                operation: running.spec.noun().to_owned(),
             });
         }
         if !spec.reads_store() {
@@ -269,7 +280,7 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
     Ok(())
 }
 
-/// Rejects other data for host storage if that would take files from another volume.
+/// Checks that moving or restoring host storage to the node `to` takes no files from another volume.
 pub fn check_storage(
     state: &State,
     name: &str,
@@ -280,15 +291,16 @@ pub fn check_storage(
         return Ok(());
     };
     let from = state.volumes().get(name).and_then(|volume| volume.node);
-    let shares = |node, other: &str, next: &str| {
+    let sharing_error = |node, other: &str, advice: &str| {
         Err(OperationError::Obstructed(format!(
-            "volume {name} would share its files with volume {other} on node {}; {next}",
+            "volume {name} would share its files with volume {other} on node {}; {advice}",
             node_name(state, node)
         )))
     };
-    let others = |node| volumes::host_storage::overlapping(state, name, &storage, node);
-    if let Some(from) = from.filter(|_| is_move)
-        && let Some(other) = others(from).next()
+    let overlapping_on = |node| volumes::host_storage::overlapping(state, name, &storage, node);
+    if is_move
+        && let Some(from) = from
+        && let Some(other) = overlapping_on(from).next()
     {
         return Err(OperationError::Obstructed(format!(
             "volume {name} shares its files with volume {0}, and cannot move; mount paths that do \
@@ -298,56 +310,59 @@ pub fn check_storage(
             node_name(state, from)
         )));
     }
-    let mut inner = others(to).filter(|other| {
+    let mut contained = overlapping_on(to).filter(|other| {
         other
             .storage
             .as_ref()
-            .is_some_and(|own| storage.contains(own))
+            .is_some_and(|other_storage| storage.contains(other_storage))
     });
     let is_used = |other: &Volume| {
         tasks_with(state, to, std::slice::from_ref(&other.name))
             .next()
             .is_some()
     };
-    match inner.find(|other| from != Some(to) || is_used(other)) {
+    match contained.find(|other| from != Some(to) || is_used(other)) {
         Some(other) if from == Some(to) => {
-            shares(to, &other.name, "stop the services of that one first")
+            sharing_error(to, &other.name, "stop the services of that one first")
         }
-        Some(other) => shares(to, &other.name, "choose another node"),
+        Some(other) => sharing_error(to, &other.name, "choose another node"),
         None => Ok(()),
     }
 }
 
+/// Checks that the operation can read the volume's data, and that it can stop the volume's tasks if it has to.
 fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), OperationError> {
-    let known = state.volumes();
-    let owned = name.to_owned();
-    let volume = known
+    let volume_state = state.volumes();
+    let owned_name = name.to_owned();
+    let volume = volume_state
         .get(name)
-        .ok_or_else(|| OperationError::NotPinned(owned.clone()))?;
-    let id = volume
-        .node
-        .filter(|_| volume.content.has_data() || spec.target().is_some());
-    let id = id.ok_or_else(|| OperationError::NoData(owned.clone()))?;
+        .ok_or_else(|| OperationError::NotPinned(owned_name.clone()))?;
+    let Some(id) = volume.node else {
+        return Err(OperationError::NoData(owned_name));
+    };
+    if !volume.content.has_data() && spec.target().is_none() {
+        return Err(OperationError::NoData(owned_name));
+    }
     let node = volume
         .node_hostname
         .clone()
         .unwrap_or_else(|| node_name(state, id));
     let obstructed =
         |obstacle: VolumeObstacle| Err(OperationError::Obstructed(obstacle.describe(name)));
-    let Some(row) = state.node(id) else {
+    let Some(source) = state.node(id) else {
         return obstructed(VolumeObstacle::NodeRemoved { node });
     };
-    if known.is_unconfirmed() {
+    if volume_state.is_unconfirmed() {
         return obstructed(VolumeObstacle::Unconfirmed);
     }
     if let Some(obstacle) = volumes::unknown_generation(state, volume) {
         return obstructed(obstacle);
     }
-    if known.is_missing(volume) {
+    if volume_state.is_missing(volume) {
         return obstructed(VolumeObstacle::Missing { node });
     }
-    if known.is_contested(volume) {
-        let nodes = known
+    if volume_state.is_contested(volume) {
+        let nodes = volume_state
             .copies(name)
             .map(|(node, _)| node_name(state, node))
             .collect();
@@ -360,25 +375,30 @@ fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), O
         return Ok(());
     }
     if spec.target() == Some(id) {
-        return Err(OperationError::AlreadyThere { name: owned, node });
+        return Err(OperationError::AlreadyThere {
+            name: owned_name,
+            node,
+        });
     }
     let mut tasks = [id]
         .into_iter()
         .chain(spec.target())
         .flat_map(|node| state.tasks_of_node(node));
-    let writes_own = |task: &&Task| {
+    let writes_local_copy = |task: &&Task| {
         task.holds_resources()
-            && volumes::of_task(state, task).any(|one| {
-                one.name == name && one.pinning == Pinning::Never && !one.mount.read_only
+            && volumes::of_task(state, task).any(|mounted| {
+                mounted.name == name
+                    && mounted.pinning == Pinning::Never
+                    && !mounted.mount.read_only
             })
     };
-    if let Some(task) = tasks.find(writes_own) {
+    if let Some(task) = tasks.find(writes_local_copy) {
         return Err(OperationError::UsedPerNode {
-            name: owned,
+            name: owned_name,
             task: task.name(),
         });
     }
-    if row.spec.availability == Availability::Drain
+    if source.spec.availability == Availability::Drain
         && !state.operations().evacuates(id)
         && tasks_with(state, id, &spec.volumes).any(Task::is_active)
     {
@@ -398,14 +418,16 @@ pub fn draining(state: &State, node: NodeId) -> impl Iterator<Item = &str> {
         .flatten()
         .filter(move |volume| volume.node == Some(node))
         // Nothing else depends on the pin of a path that no service mounts.
-        .filter(|volume| {
-            let mut mounted = state
-                .services()
-                .flat_map(|service| volumes::of_service(state, service));
-            volume.storage.is_none()
-                || mounted.any(|one| one.name == volume.name && one.pinning != Pinning::Never)
-        })
+        .filter(move |volume| volume.storage.is_none() || pins_any_service(state, volume))
         .map(|volume| volume.name.as_str())
+}
+
+/// Returns whether the volume keeps some service on its node.
+fn pins_any_service(state: &State, volume: &Volume) -> bool {
+    state
+        .services()
+        .flat_map(|service| volumes::of_service(state, service))
+        .any(|mounted| mounted.name == volume.name && mounted.pinning != Pinning::Never)
 }
 
 /// Returns the next move of all drains. They make one at a time, so no two count on the same room.
@@ -415,7 +437,7 @@ pub fn next_of_drains(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Option<O
         .operations()
         .active
         .iter()
-        .any(|one| matches!(one.spec.kind, OperationKind::Move { .. }))
+        .any(|operation| matches!(operation.spec.kind, OperationKind::Move { .. }))
     {
         return None;
     }
@@ -431,6 +453,17 @@ pub fn next_of_drains(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Option<O
         id: OperationId::from_bits(ids.task_id().bits()),
         ..spec
     })
+}
+
+/// Returns whether the task is new and does not run yet, and has no volume left on the drained node.
+fn is_starting_elsewhere(view: ClusterView<'_>, task: &Task, drained: NodeId) -> bool {
+    let state = view.state;
+    task.is_active()
+        && task.status.state != TaskState::Running
+        && view.now < task.created_at + START_TIMEOUT
+        && !volumes::of_task(state, task)
+            .filter_map(|mounted| state.volumes().get(&mounted.name))
+            .any(|volume| volume.node == Some(drained))
 }
 
 /// Returns the move of a volume of a drained node, or why it does not begin now.
@@ -453,20 +486,22 @@ fn drain_move(
         .drains
         .get(&node)
         .map(|drain| drain.since);
-    let is_attempt = |one: &&VolumeOperation| {
-        one.spec.target().is_some() && one.spec.has_volume(name) && Some(one.started_at) >= since
+    let is_attempt = |operation: &&VolumeOperation| {
+        operation.spec.target().is_some()
+            && operation.spec.has_volume(name)
+            && Some(operation.started_at) >= since
     };
     let failed: Vec<_> = state
         .operations()
         .newest_first()
         .filter(is_attempt)
-        .filter_map(|one| Some((one, one.failure.as_ref()?)))
+        .filter_map(|operation| Some((operation, operation.failure.as_ref()?)))
         .collect();
     let group = VolumeGroup::of(state, name);
-    let failures = |to: NodeId| {
+    let failures_at = |to: NodeId| {
         failed
             .iter()
-            .filter(|(one, _)| one.spec.target() == Some(to))
+            .filter(|(operation, _)| operation.spec.target() == Some(to))
             .count()
     };
     let targets = group
@@ -478,9 +513,9 @@ fn drain_move(
             )
         })?
         .into_iter();
-    let to = targets.min_by_key(|to| failures(*to)).unwrap_or(node);
+    let to = targets.min_by_key(|to| failures_at(*to)).unwrap_or(node);
     if let Some((last, failure)) = failed.first() {
-        let delay = failures(to)
+        let delay = failures_at(to)
             .checked_sub(1)
             .map(|doublings| RETRY_DELAY * (1 << doublings.min(RETRY_DOUBLINGS_MAX)));
         if **failure == OperationFailure::Cancelled {
@@ -488,17 +523,18 @@ fn drain_move(
                 ProgressState::Stuck,
                 "its move was cancelled; repeat the drain to continue".to_owned(),
             ));
-        } else if failed
+        }
+        let outages = failed
             .iter()
-            .filter(|(one, _)| one.stopped.is_some())
-            .count()
-            >= OUTAGES_MAX
-        {
+            .filter(|(operation, _)| operation.stopped.is_some())
+            .count();
+        if outages >= OUTAGES_MAX {
             return Err((
                 ProgressState::Stuck,
                 format!("its move failed: {failure}; repeat the drain to continue"),
             ));
-        } else if delay.is_some_and(|delay| view.now < last.step_at + delay) {
+        }
+        if delay.is_some_and(|delay| view.now < last.step_at + delay) {
             return Err((ProgressState::Stuck, format!("its move failed: {failure}")));
         }
     }
@@ -511,18 +547,7 @@ fn drain_move(
         .services
         .iter()
         .flat_map(|service| state.tasks_of_service(service.id));
-    let is_starting = |task: &&Task| {
-        task.is_active()
-            && task.status.state != TaskState::Running
-            && view.now < task.created_at + START_TIMEOUT
-            && !volumes::of_task(state, task).any(|one| {
-                state
-                    .volumes()
-                    .get(&one.name)
-                    .is_some_and(|volume| volume.node == Some(node))
-            })
-    };
-    if let Some(task) = tasks.find(is_starting) {
+    if let Some(task) = tasks.find(|task| is_starting_elsewhere(view, task, node)) {
         return Err((
             ProgressState::Waiting,
             format!("waits until {} runs", task.name()),
@@ -577,7 +602,7 @@ pub fn stuck(view: ClusterView<'_>, node: NodeId) -> Vec<String> {
     let progress = draining(view.state, node).map(|name| drain_progress(view, node, name));
     progress
         .filter(|(state, _)| *state == ProgressState::Stuck)
-        .map(|(_, why)| why)
+        .map(|(_, reason)| reason)
         .take(REASONS_MAX)
         .collect()
 }

@@ -1,5 +1,8 @@
-//! Whose a backup is, and which one `latest` stands for. A repository has the backups of every
-//! volume with its name, from every cluster that writes to the store.
+//! Finds out which volume and cluster made a backup, and which backup `latest` stands for.
+//!
+//! A repository has the backups of every volume with its name, from every cluster that writes to the store. `latest`
+//! never stands for a backup that is known to be of another cluster, that is partial, or that has shrunk. The user has
+//! to name such a backup.
 
 use std::fmt::Display;
 
@@ -9,13 +12,14 @@ use crate::state::State;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
+    /// The volume that has this name now.
     Own,
     /// A removed volume of this cluster.
     EarlierVolume,
     /// A cluster that was restored from a backup of this one, and has not replaced it.
     RestoredCluster,
     OtherCluster,
-    /// Another volume. Released versions have not recorded its cluster.
+    /// Another volume, in a backup of a version that did not record the cluster.
     Unknown,
 }
 
@@ -27,7 +31,7 @@ pub struct ListedBackup<'a> {
     pub is_dump: bool,
     /// It is far smaller than the ones before it.
     pub has_shrunk: bool,
-    /// A volume that was backed up together with it lacks that backup.
+    /// The backup is missing for another volume of its group.
     pub is_partial: bool,
 }
 
@@ -51,10 +55,10 @@ pub enum Doubt {
 /// Retention counts the backups of one owner.
 #[must_use]
 pub fn owner(state: &State, store: &str, id: impl Display) -> String {
-    match state
-        .cluster()
-        .filter(|_| state.operations().is_inherited(store))
-    {
+    if !state.operations().is_inherited(store) {
+        return id.to_string();
+    }
+    match state.cluster() {
         Some(cluster) => format!("{id}{RESTORED}{}", cluster.incarnation),
         None => id.to_string(),
     }
@@ -88,8 +92,10 @@ pub fn origin(state: &State, name: &str, backup: &ListedBackup<'_>) -> Origin {
     }
 }
 
-/// Returns the position of the volume's latest backup, or else that of an earlier volume's. `backups` begins with the
-/// oldest. With `wants_files`, a dump counts only if there is nothing else.
+/// Returns the position of the volume's latest backup. If it has none, the backups of an earlier volume with its name
+/// count instead.
+///
+/// `backups` begins with the oldest. With `wants_files`, a dump counts only if there is no backup of files.
 pub fn latest(
     state: &State,
     name: &str,
@@ -102,27 +108,37 @@ pub fn latest(
         .map(|backup| origin(state, name, backup))
         .collect();
     let has_one_source = origins.iter().all(|origin| *origin == Origin::Unknown)
-        && backups.iter().all(|one| one.owner == backups[last].owner);
+        && backups
+            .iter()
+            .all(|backup| backup.owner == backups[last].owner);
     let wanted = [Origin::Own, Origin::EarlierVolume]
         .into_iter()
         .find(|wanted| origins.contains(wanted))
         .or(has_one_source.then_some(Origin::Unknown));
-    let own = (0..=last).rev().filter(|at| Some(origins[*at]) == wanted);
-    let mut candidates = own.clone().filter(|at| !backups[*at].is_partial);
-    let of_files = candidates
-        .clone()
-        .find(|at| wants_files && !backups[*at].is_dump);
-    let latest = of_files.or(candidates.clone().next()).ok_or(
-        own.clone()
-            .next()
-            .map_or(Doubt::Foreign { latest: last }, |latest| Doubt::Partial {
-                latest,
-            }),
-    )?;
+    let newest_first: Vec<usize> = (0..=last)
+        .rev()
+        .filter(|index| Some(origins[*index]) == wanted)
+        .collect();
+    let Some(&newest) = newest_first.first() else {
+        return Err(Doubt::Foreign { latest: last });
+    };
+    let complete: Vec<usize> = newest_first
+        .into_iter()
+        .filter(|index| !backups[*index].is_partial)
+        .collect();
+    let Some(&newest_complete) = complete.first() else {
+        return Err(Doubt::Partial { latest: newest });
+    };
+    let newest_files = complete
+        .iter()
+        .copied()
+        .find(|index| wants_files && !backups[*index].is_dump);
+    let latest = newest_files.unwrap_or(newest_complete);
     if !backups[latest].has_shrunk {
         return Ok(latest);
     }
-    let before = candidates
-        .find(|at| backups[*at].is_dump == backups[latest].is_dump && !backups[*at].has_shrunk);
+    let before = complete.into_iter().find(|index| {
+        backups[*index].is_dump == backups[latest].is_dump && !backups[*index].has_shrunk
+    });
     Err(Doubt::Shrunk { latest, before })
 }

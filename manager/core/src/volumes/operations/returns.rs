@@ -1,5 +1,7 @@
-//! Moves whose target rejects the tasks. The volumes return to their source, which has all their
-//! data as long as no task has run on the target.
+//! Undoes a move whose target rejects the tasks.
+//!
+//! The volumes return to their source. That loses nothing as long as no task has run on the target, and the source
+//! still has its copy unchanged. The leader finds such moves with [`due`], and `apply` checks them again.
 
 use std::time::Duration;
 
@@ -17,60 +19,59 @@ use crate::{
     volumes::node_name,
 };
 
-/// Time after a move in which a rejection is put down to it.
-const WINDOW: Duration = Duration::from_mins(10);
+/// Time after a move in which the rejection of a task undoes it.
+const RETURN_WINDOW: Duration = Duration::from_mins(10);
 
 /// Returns the moves to undo.
 pub fn due(view: ClusterView<'_>) -> impl Iterator<Item = OperationId> {
     let recent = view.state.operations().finished.iter().rev();
     recent
-        .take_while(move |row| view.now < row.step_at + WINDOW)
-        .filter(move |row| {
-            let mut nodes = row.source.into_iter().chain(row.spec.target());
+        .take_while(move |operation| view.now < operation.step_at + RETURN_WINDOW)
+        .filter(move |operation| {
+            let mut nodes = operation.source.into_iter().chain(operation.spec.target());
             nodes.all(|node| view.liveness.of(node) == NodeState::Ready)
-                && failure(view.state, row).is_some()
+                && failure(view.state, operation).is_some()
         })
-        .map(|row| row.spec.id)
+        .map(|operation| operation.spec.id)
 }
 
-/// Returns `None` unless the move can be undone without a loss, and a task that it stopped was rejected on the target.
-pub(crate) fn failure(state: &State, row: &VolumeOperation) -> Option<OperationFailure> {
-    let (
-        OperationKind::Move { to, .. },
-        OperationStep::Done,
-        Some(source),
-        Some((stopped, services)),
-    ) = (&row.spec.kind, row.step, row.source, &row.stopped)
-    else {
+/// Returns the failure to record for a move that has to be undone. That requires that nothing would be lost, and that
+/// the target has rejected a task of a service that the move stopped.
+pub(crate) fn failure(state: &State, operation: &VolumeOperation) -> Option<OperationFailure> {
+    let OperationKind::Move { to, .. } = &operation.spec.kind else {
         return None;
     };
-    let known = state.volumes();
+    if operation.step != OperationStep::Done {
+        return None;
+    }
+    let source = operation.source?;
+    let (stopped, services) = operation.stopped.as_ref()?;
+    let volume_state = state.volumes();
     let operations = state.operations();
-    let is_unchanged = |(name, marker): (&String, &Option<_>)| {
-        let mut left = operations
+    for (name, marker) in operation.spec.volumes.iter().zip(&operation.markers) {
+        let volume = volume_state.get(name)?;
+        let left_copy = operations
             .left_behind
             .iter()
-            .filter(|copy| copy.name == *name);
-        let (Some(volume), Some(left)) = (known.get(name), left.next_back()) else {
-            return false;
-        };
-        left.is_latest
-            && Some(left.marker) == *marker
+            .rfind(|copy| copy.name == *name)?;
+        let source_generation = volume_state
+            .copy(name, source)
+            .and_then(|copy| copy.generation_of(volume));
+        let is_unchanged = left_copy.is_latest
+            && Some(left_copy.marker) == *marker
             && volume.node == Some(*to)
             && operations.of_volume(name).is_none()
-            && known
-                .copy(name, source)
-                .and_then(|copy| copy.generation_of(volume))
-                == Some(left.marker.generation)
-    };
-    if !row.spec.volumes.iter().zip(&row.markers).all(is_unchanged) {
-        return None;
+            && source_generation == Some(left_copy.marker.generation);
+        if !is_unchanged {
+            return None;
+        }
     }
     let tasks: Vec<&Task> = state
         .tasks_of_node(*to)
         .filter(|task| {
             task.fence.0 > stopped.0
-                && volumes::of_task(state, task).any(|one| row.spec.has_volume(&one.name))
+                && volumes::of_task(state, task)
+                    .any(|mounted| operation.spec.has_volume(&mounted.name))
         })
         .collect();
     let is_rejected = |task: &Task| task.status.state == TaskState::Rejected;

@@ -54,6 +54,7 @@ pub struct VerificationRequest {
     pub run: Option<DueRun>,
 }
 
+/// Returns the spec of a verification of the volume `name`, and of the volumes that are backed up with it.
 pub fn spec(
     view: ClusterView<'_>,
     policies: &Policies,
@@ -62,8 +63,8 @@ pub fn spec(
     request: VerificationRequest,
 ) -> Result<OperationSpec, OperationError> {
     let state = view.state;
-    let own = policies.get(&BackupSubject::Volume(name.to_owned()));
-    let has_dumps = own.is_some_and(|(policy, _)| {
+    let volume_policy = policies.get(&BackupSubject::Volume(name.to_owned()));
+    let has_dumps = volume_policy.is_some_and(|(policy, _)| {
         matches!(
             policy.method,
             muster_types::backup::BackupMethod::Command(_)
@@ -74,26 +75,27 @@ pub fn spec(
     } else {
         groups::backed_up_with(state, policies, name)
     };
-    let service = service(
+    let service = choose_service(
         state,
         name,
         request.service.as_deref(),
-        own.map(|(_, source)| source),
+        volume_policy.map(|(_, source)| source),
     )?;
     let command = request
         .command
-        .or_else(|| Some(own?.0.verification.command.clone()))
+        .or_else(|| volume_policy.map(|(policy, _)| policy.verification.command.clone()))
         .unwrap_or_default();
     // After a rotation of the keys, the latest backup may be in the former repository.
     let record = state
         .operations()
         .record(&BackupSubject::Volume(name.to_owned()));
-    let latest =
+    let latest_store =
         record.and_then(|record| state.operations().stores.get(&record.success.as_ref()?.1));
-    let former = latest.filter(|store| store.successor.as_ref() == Some(&request.store));
+    let former_store =
+        latest_store.filter(|store| store.successor.as_ref() == Some(&request.store));
     let kind = OperationKind::Verification {
-        node: node(view, name, service, request.node)?,
-        store: former.map_or(request.store, |store| store.name.clone()),
+        node: choose_node(view, name, service, request.node)?,
+        store: former_store.map_or(request.store, |store| store.name.clone()),
         service: service.id,
         run: request.run,
         command,
@@ -106,7 +108,11 @@ pub fn spec(
     })
 }
 
-fn service<'a>(
+/// Returns the service to run on the restored data.
+///
+/// The service that the user has `named` comes first, and then the one from the volume's backup settings. Otherwise
+/// the volume must have a single writer in its stack, or else a single reader.
+fn choose_service<'a>(
     state: &'a State,
     name: &str,
     named: Option<&str>,
@@ -128,21 +134,26 @@ fn service<'a>(
         !service.spec.mode.is_job()
             && (named.is_some() || stack == Some(owner(&service.spec.labels)))
     });
-    let mounts = running.filter_map(|service| {
-        let mut mounted = volumes::of_service(state, service)
-            .filter(|one| one.name == name)
-            .peekable();
-        mounted.peek()?;
-        Some((service, mounted.any(|one| one.mount.is_exclusive())))
-    });
-    let mut users: Vec<_> = mounts.into_iter().collect();
+    // Each service that mounts the volume, and whether it writes to it.
+    let mut users: Vec<(&Service, bool)> = Vec::new();
+    for service in running {
+        let mounts: Vec<_> = volumes::of_service(state, service)
+            .filter(|mounted| mounted.name == name)
+            .collect();
+        if !mounts.is_empty() {
+            users.push((
+                service,
+                mounts.iter().any(|mounted| mounted.mount.is_exclusive()),
+            ));
+        }
+    }
     if let Some(named) = named {
         users.retain(|(service, _)| service.spec.name == named);
-    } else if let Some(at) = users
+    } else if let Some(index) = users
         .iter()
         .position(|(service, _)| of_settings == Some(&service.spec.name))
     {
-        return Ok(users[at].0);
+        return Ok(users[index].0);
     } else if users.iter().any(|(_, writes)| *writes) {
         users.retain(|(_, writes)| *writes);
     }
@@ -168,15 +179,16 @@ fn service<'a>(
     .map_err(OperationError::Obstructed)
 }
 
-/// The volume's own node comes first, because it has the image and the service's other files.
-fn node(
+/// Returns the node for the run. The volume's own node is preferred, because it has the image and the service's other
+/// files.
+fn choose_node(
     view: ClusterView<'_>,
     name: &str,
     service: &Service,
     named: Option<NodeId>,
 ) -> Result<NodeId, OperationError> {
     let state = view.state;
-    let own = state.volumes().get(name).and_then(|volume| volume.node);
+    let volume_node = state.volumes().get(name).and_then(|volume| volume.node);
     let fitting = state.nodes().filter(|node| {
         view.liveness.of(node.id) == NodeState::Ready
             && node.spec.availability == Availability::Active
@@ -187,7 +199,7 @@ fn node(
     });
     let best = fitting
         .map(|node| node.id)
-        .min_by_key(|node| Some(*node) != own);
+        .min_by_key(|node| Some(*node) != volume_node);
     best.ok_or_else(|| {
         OperationError::Obstructed(match named {
             Some(node) => format!(
@@ -206,31 +218,34 @@ fn node(
 #[must_use]
 pub fn scratch_names(spec: &OperationSpec) -> Vec<String> {
     (0..spec.volumes.len())
-        .map(|at| format!("muster-verify-{}-{at}", spec.id))
+        .map(|index| format!("muster-verify-{}-{index}", spec.id))
         .collect()
 }
 
+/// Returns the task of the verification's run, once the planner has created it.
 #[must_use]
-pub fn task<'a>(state: &'a State, row: &VolumeOperation) -> Option<&'a Task> {
+pub fn task<'a>(state: &'a State, operation: &VolumeOperation) -> Option<&'a Task> {
     state
-        .tasks_of_service(row.run_id())
+        .tasks_of_service(operation.run_id())
         .min_by_key(|task| (task.created_at, task.id))
 }
 
-/// Returns `None` if the service is gone, or no longer mounts the volume.
-pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSpec> {
-    let OperationKind::Verification { node, service, .. } = row.spec.kind else {
+/// Returns the spec of the run: the verified service on scratch volumes, without networks and without access to the
+/// host. It returns `None` if the service is gone, or no longer mounts the volume.
+pub(crate) fn run_spec(state: &State, operation: &VolumeOperation) -> Option<ServiceSpec> {
+    let OperationKind::Verification { node, service, .. } = operation.spec.kind else {
         return None;
     };
-    let of = state.service(service)?;
-    let first = row.spec.volumes.first()?;
-    let of_slot = |slot| volumes::of_slot(state, of, &of.template, slot).collect::<Vec<_>>();
-    let mounted = volumes::distinct_slots(of)
+    let verified = state.service(service)?;
+    let first = operation.spec.volumes.first()?;
+    let of_slot =
+        |slot| volumes::of_slot(state, verified, &verified.template, slot).collect::<Vec<_>>();
+    let mounted = volumes::distinct_slots(verified)
         .map(of_slot)
-        .find(|all| all.iter().any(|one| one.name == *first))?;
-    let mut spec = single::spec(state, of, row.run_id(), RunKind::Verification);
+        .find(|slot_volumes| slot_volumes.iter().any(|volume| volume.name == *first))?;
+    let mut spec = single::spec(state, verified, operation.run_id(), RunKind::Verification);
     let task = &mut spec.task;
-    let original = &of.spec.task.container;
+    let original = &verified.spec.task.container;
     task.networks.clear();
     task.placement.constraints = parse::constraint(&format!("node.id=={node}"))
         .into_iter()
@@ -238,7 +253,7 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     let container = &mut task.container;
     container
         .labels
-        .insert(VERIFICATION_LABEL.to_owned(), row.spec.id.to_string());
+        .insert(VERIFICATION_LABEL.to_owned(), operation.spec.id.to_string());
     container.health = original.health.clone();
     container.health_timing = original.health_timing;
     container.hostname = original.hostname.clone();
@@ -255,31 +270,31 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     container
         .files
         .retain(|file| file.layout != FileLayout::Seed);
-    let scratch = scratch_names(&row.spec);
-    let repositories = row.repositories();
+    let scratch = scratch_names(&operation.spec);
+    let repositories = operation.repositories();
     let mut scopes = Vec::new();
     for mount in std::mem::take(&mut container.mounts) {
         let name = mounted
             .iter()
-            .find(|one| one.mount.target == mount.target)
-            .map(|one| &one.name);
-        let at = row
+            .find(|volume| volume.mount.target == mount.target)
+            .map(|volume| &volume.name);
+        let index = operation
             .spec
             .volumes
             .iter()
-            .position(|own| name.is_some_and(|name| name == own));
-        let Some(at) = at else {
+            .position(|restored| name.is_some_and(|name| name == restored));
+        let Some(index) = index else {
             container.mounts.extend(harmless(state, mount));
             continue;
         };
         let is_dump = repositories
-            .get(at)
-            .and_then(|one| one.backup.as_ref())
-            .is_some_and(|one| one.is_dump);
-        let source = match row
+            .get(index)
+            .and_then(|repository| repository.backup.as_ref())
+            .is_some_and(|backup| backup.is_dump);
+        let source = match operation
             .output
             .file_paths
-            .get(at)
+            .get(index)
             .filter(|path| !path.is_empty())
         {
             Some(path) => {
@@ -290,17 +305,17 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
                 let target = DUMP_TARGET.to_owned();
                 container.mounts.retain(|other| other.target != target);
                 container.mounts.push(Mount {
-                    source: scratch_volume(&scratch[at], None),
+                    source: scratch_volume(&scratch[index], None),
                     target,
                     read_only: false,
                 });
                 MountSource::volume("")
             }
-            None => scratch_volume(&scratch[at], mount.volume_part()),
+            None => scratch_volume(&scratch[index], mount.volume_part()),
         };
         container.mounts.push(Mount { source, ..mount });
     }
-    let covers = covers(&container.mounts, &written_paths(state));
+    let covers = covering_mounts(&container.mounts, &written_paths(state));
     container.mounts.extend(covers);
     spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
     spec.labels.extend(scopes);
@@ -325,20 +340,21 @@ fn is_socket(path: &Path) -> bool {
         .is_some_and(|ending| ending == "sock" || ending == "socket")
 }
 
-/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of
-/// the run, even through a read-only mount, and whatever a service writes to may have one.
+/// Returns whether some service writes to this volume or path, or to a directory above it.
+fn is_written_by_any_service(state: &State, source: &str) -> bool {
+    state
+        .services()
+        .flat_map(|service| &service.spec.task.container.mounts)
+        .filter(|mount| mount.is_exclusive())
+        .filter_map(|mount| mount.data_source())
+        .any(|written| Path::new(source).starts_with(written))
+}
+
+/// Returns what takes the place of a mount whose data is not restored, or `None` to drop the mount.
+///
+/// A socket would let the run reach the outside, even through a read-only mount. Any data that a service writes to may
+/// contain a socket, so an empty volume replaces it.
 fn harmless(state: &State, mount: Mount) -> Option<Mount> {
-    let is_written = |source: &str| {
-        let mut all = state
-            .services()
-            .flat_map(|service| &service.spec.task.container.mounts);
-        all.any(|other| {
-            other.is_exclusive()
-                && other
-                    .data_source()
-                    .is_some_and(|written| Path::new(source).starts_with(written))
-        })
-    };
     let is_bind = matches!(mount.source, MountSource::Bind { .. });
     let is_file = match mount.volume_part() {
         Some(VolumePart::File) => true,
@@ -347,10 +363,10 @@ fn harmless(state: &State, mount: Mount) -> Option<Mount> {
     };
     match (&mount.source, mount.data_source()) {
         (MountSource::Bind { path, .. }, None) => {
-            let is_plain = ["/etc", "/lib", "/usr"]
+            let is_system_path = ["/etc", "/lib", "/usr"]
                 .iter()
-                .any(|above| Path::new(path).starts_with(above));
-            (is_plain && !is_socket(path.as_ref())).then_some(Mount {
+                .any(|directory| Path::new(path).starts_with(directory));
+            (is_system_path && !is_socket(path.as_ref())).then_some(Mount {
                 read_only: true,
                 ..mount
             })
@@ -360,10 +376,12 @@ fn harmless(state: &State, mount: Mount) -> Option<Mount> {
             read_only: true,
             ..mount
         }),
-        (_, Some(source)) if mount.is_exclusive() || is_written(source) => Some(Mount {
-            source: MountSource::volume(""),
-            ..mount
-        }),
+        (_, Some(source)) if mount.is_exclusive() || is_written_by_any_service(state, source) => {
+            Some(Mount {
+                source: MountSource::volume(""),
+                ..mount
+            })
+        }
         (_, _) => Some(mount),
     }
 }
@@ -374,21 +392,24 @@ fn written_paths(state: &State) -> BTreeSet<PathBuf> {
         .services()
         .flat_map(|service| volumes::of_service(state, service));
     mounted
-        .filter(|one| one.mount.is_exclusive())
-        .filter_map(|one| Some(PathBuf::from(one.storage?.path())))
+        .filter(|volume| volume.mount.is_exclusive())
+        .filter_map(|volume| Some(PathBuf::from(volume.storage?.path())))
         .collect()
 }
 
 /// Returns empty volumes for the written paths that the run would see inside a bind mount, such as
 /// `./data` in `.`. The node leaves out those for which it has no directory.
-fn covers(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> {
+fn covering_mounts(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> {
     let mut covers = Vec::new();
     for outer in mounts {
         let MountSource::Bind { path, .. } = &outer.source else {
             continue;
         };
         // A directory comes before those inside it.
-        for inner in written.iter().filter_map(|one| one.strip_prefix(path).ok()) {
+        for inner in written
+            .iter()
+            .filter_map(|written_path| written_path.strip_prefix(path).ok())
+        {
             let target = Path::new(&outer.target).join(inner);
             let is_covered = mounts.iter().chain(&covers).any(|other: &Mount| {
                 other != outer
@@ -407,20 +428,23 @@ fn covers(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> {
     covers
 }
 
-pub(super) fn has_started(view: ClusterView<'_>, row: &VolumeOperation) -> bool {
-    task(view.state, row).is_some_and(|task| task.status.state == TaskState::Running)
+pub(super) fn has_started(view: ClusterView<'_>, operation: &VolumeOperation) -> bool {
+    task(view.state, operation).is_some_and(|task| task.status.state == TaskState::Running)
 }
 
 /// Returns why the run cannot check the data.
-pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFailure> {
-    if !matches!(row.step, OperationStep::Start | OperationStep::Check) {
+pub(super) fn failure(
+    view: ClusterView<'_>,
+    operation: &VolumeOperation,
+) -> Option<OperationFailure> {
+    if !matches!(operation.step, OperationStep::Start | OperationStep::Check) {
         return None;
     }
-    if view.state.service(row.run_id()).is_none() {
+    if view.state.service(operation.run_id()).is_none() {
         return Some(OperationFailure::Changed);
     }
-    let task = task(view.state, row)?;
-    let why = match &task.waiting {
+    let task = task(view.state, operation)?;
+    let reason = match &task.waiting {
         _ if task.status.state == TaskState::Complete => "it has exited".to_owned(),
         _ if task.status.state.is_final() => {
             let lines = task
@@ -432,15 +456,15 @@ pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<Op
                 format!("{cause} ({line})")
             })
         }
-        Some(waiting) if task.node_id.is_none() && row.step_at + UNPLACED_MAX <= view.now => {
+        Some(waiting) if task.node_id.is_none() && operation.step_at + UNPLACED_MAX <= view.now => {
             waiting.to_string()
         }
         Some(_) | None => return None,
     };
     Some(OperationFailure::Job(format!(
-        "the service does not run on the restored data: {why}; look at the data with \
+        "the service does not run on the restored data: {reason}; look at the data with \
          `muster volume restore {} --as COPY`",
-        row.spec.volumes.first()?
+        operation.spec.volumes.first()?
     )))
 }
 
@@ -500,7 +524,7 @@ mod tests {
                     parse::mount(&text).expect("valid")
                 })
                 .collect();
-            let found = covers(&mounts, &written.clone().into());
+            let found = covering_mounts(&mounts, &written.clone().into());
             let targets: Vec<_> = found.iter().map(|one| one.target.as_str()).collect();
             assert_eq!(targets.join(" "), expected, "{binds}");
         }
