@@ -1,4 +1,9 @@
-//! Commands about stacks: revisions, and the beginning and the completion of their deployments.
+//! Applies the commands about stacks, which record revisions and begin and finish their deployments.
+//!
+//! Invariants:
+//! - A deployment begins completely or not at all, and only if the stack has not changed since its plan was made.
+//! - A command about a deployment is rejected unless it names the stack's present one.
+//! - A stack always keeps its latest revision, and the last one that was deployed completely.
 
 mod contents;
 mod step;
@@ -48,7 +53,7 @@ pub(super) fn apply(
             step,
             event,
         } => {
-            active(state, stack, *deployment)?;
+            active_stack(state, stack, *deployment)?;
             step::apply(state, stamp, stack, *step, event, touched)?;
         }
         StackCommand::Finish {
@@ -57,21 +62,19 @@ pub(super) fn apply(
             failure,
             rollback,
         } => {
-            let mut row = active(state, stack, *deployment)?.clone();
-            let rolls_back = rollback
-                .as_ref()
-                .filter(|_| !row.is_rolling_back())
-                .is_some_and(|schedule| {
-                    let mut row = row.clone();
-                    let failure = failure.clone();
-                    row.deployment.baseline = release::undoing(state, &row).map(Arc::new);
-                    contents::update(state, &mut row, &[]);
-                    set_status(&mut row, RevisionStatus::RollingBack, failure);
-                    atomically(state, touched, |state, touched| {
-                        start(state, stamp, row, schedule, touched)
-                    })
-                    .is_ok()
-                });
+            let mut row = active_stack(state, stack, *deployment)?.clone();
+            let rolls_back = match rollback {
+                Some(schedule) if !row.is_rolling_back() => begin_rollback(
+                    state,
+                    stamp,
+                    row.clone(),
+                    failure.clone(),
+                    schedule,
+                    touched,
+                )
+                .is_ok(),
+                Some(_) | None => false,
+            };
             if !rolls_back {
                 finish(&mut row, failure.clone());
                 contents::update(state, &mut row, &[]);
@@ -103,8 +106,25 @@ pub(super) fn apply(
     Ok(stamp.version())
 }
 
-/// Rejects a change of an object with these labels while a deployment has yet to change a service that it
-/// concerns. The deployment would overwrite the change.
+/// Replaces the steps of a failed deployment with those of its rollback. It changes nothing if that is rejected.
+fn begin_rollback(
+    state: &mut State,
+    stamp: EntryStamp,
+    mut row: Stack,
+    failure: Option<Box<StepFailure>>,
+    schedule: &Schedule,
+    touched: &mut TouchedObjects,
+) -> Result<(), Rejection> {
+    row.deployment.baseline = release::undoing(state, &row).map(Arc::new);
+    contents::update(state, &mut row, &[]);
+    set_status(&mut row, RevisionStatus::RollingBack, failure);
+    atomically(state, touched, |state, touched| {
+        start(state, stamp, row, schedule, touched)
+    })
+}
+
+/// Rejects the change of an object with these labels if a deployment of its stack would overwrite that change. That is
+/// the case while a step has yet to change a service that the change `concerns`.
 pub(super) fn check_unscheduled(
     state: &State,
     labels: &BTreeMap<String, String>,
@@ -161,14 +181,19 @@ fn atomically<T>(
     change: impl FnOnce(&mut State, &mut TouchedObjects) -> Result<T, Rejection>,
 ) -> Result<T, Rejection> {
     let mut draft = state.clone();
-    let mut marked = touched.clone();
-    let result = change(&mut draft, &mut marked)?;
+    let mut draft_touched = touched.clone();
+    let result = change(&mut draft, &mut draft_touched)?;
     *state = draft;
-    *touched = marked;
+    *touched = draft_touched;
     Ok(result)
 }
 
-fn active<'a>(state: &'a State, stack: &str, deployment: Version) -> Result<&'a Stack, Rejection> {
+/// Returns the stack if this deployment of it is in progress.
+fn active_stack<'a>(
+    state: &'a State,
+    stack: &str,
+    deployment: Version,
+) -> Result<&'a Stack, Rejection> {
     let row = state.stack(stack);
     row.filter(|row| row.is_active() && row.deployment.id == deployment)
         .ok_or_else(|| Rejection::StackChanged(stack.to_owned()))
@@ -190,6 +215,7 @@ fn store_parts(
     Ok(())
 }
 
+/// Records a new revision, and starts its deployment. A rollback cancels a deployment that is in progress.
 fn begin(
     state: &mut State,
     stamp: EntryStamp,
@@ -225,18 +251,20 @@ fn begin(
 
     if row.deployment.id.max(row.deployment.last_start) > *basis
         || release::has_newer_file(state, stack, *basis)
-        || known_services.is_some_and(|known| known != release::known_services(state, stack))
+        || known_services.is_some_and(|planned| planned != release::known_services(state, stack))
     {
         return Err(changed());
     }
     let mut parts = Vec::new();
-    let earlier = |to: u64, kept: &[ReleaseFile]| {
+    let rollback_to = |to: u64, kept: &[ReleaseFile]| {
         let release = rotation::with_secrets(&row.revision(to)?.release, kept);
         Some((RevisionCause::Rollback { to }, release))
     };
     let (cause, release) = match source {
-        ReleaseSource::Revision(to) => earlier(*to, &[]).ok_or_else(changed)?,
-        ReleaseSource::RevisionWithSecrets(to, kept) => earlier(*to, kept).ok_or_else(changed)?,
+        ReleaseSource::Revision(to) => rollback_to(*to, &[]).ok_or_else(changed)?,
+        ReleaseSource::RevisionWithSecrets(to, kept) => {
+            rollback_to(*to, kept).ok_or_else(changed)?
+        }
         ReleaseSource::New {
             upload,
             parts: last,
@@ -252,7 +280,7 @@ fn begin(
             parts.extend_from_slice(last);
             let release = Release {
                 on_failure: *on_failure,
-                ..assembled(&parts, row.latest())
+                ..assemble_release(&parts, row.latest())
             };
             (RevisionCause::Deploy, Arc::new(release))
         }
@@ -265,7 +293,7 @@ fn begin(
             .collect();
     }
     if *takes_over {
-        record(
+        record_revision(
             &mut row,
             stamp,
             RevisionCause::Takeover,
@@ -278,7 +306,7 @@ fn begin(
     let changed = steps.filter(|step| {
         step.action.stage() < DeploymentStage::PruneRest && step.action != StepAction::AwaitService
     });
-    record(
+    record_revision(
         &mut row,
         stamp,
         cause,
@@ -293,15 +321,17 @@ fn begin(
     start(state, stamp, row, schedule, touched)
 }
 
-/// Unchanged services share their memory with the latest revision.
-fn assembled(parts: &[ReleasePart], latest: Option<&StackRevision>) -> Release {
+/// Builds a release from its uploaded parts. Unchanged services share their memory with the latest revision.
+fn assemble_release(parts: &[ReleasePart], latest: Option<&StackRevision>) -> Release {
     let mut release = Release::default();
     for part in parts {
         match part {
             ReleasePart::Service(service) => {
                 let name = &service.spec.name;
-                let known = latest.and_then(|latest| latest.release.services.get(name));
-                let service = known.filter(|known| *known == service).unwrap_or(service);
+                let recorded = latest.and_then(|latest| latest.release.services.get(name));
+                let service = recorded
+                    .filter(|recorded| *recorded == service)
+                    .unwrap_or(service);
                 release.services.insert(name.clone(), Arc::clone(service));
             }
             ReleasePart::Network(spec) => {
@@ -313,11 +343,11 @@ fn assembled(parts: &[ReleasePart], latest: Option<&StackRevision>) -> Release {
     }
     release
         .files
-        .sort_by(|one, other| one.key().cmp(&other.key()));
+        .sort_by(|left, right| left.key().cmp(&right.key()));
     release
 }
 
-fn record(
+fn record_revision(
     row: &mut Stack,
     stamp: EntryStamp,
     cause: RevisionCause,
@@ -343,14 +373,17 @@ fn record(
 /// Drops the oldest revision, but never the latest or the last one that worked. Returns false if none is left
 /// to drop.
 fn drop_oldest(row: &mut Stack) -> bool {
-    let kept = [row.latest(), row.last_deployed()].map(|revision| revision.map(|one| one.number));
+    let kept_numbers = [row.latest(), row.last_deployed()]
+        .map(|revision| revision.map(|revision| revision.number));
     let oldest = row
         .revisions
         .iter()
-        .position(|one| !kept.contains(&Some(one.number)));
-    oldest
-        .map(|position| row.revisions.remove(position))
-        .is_some()
+        .position(|revision| !kept_numbers.contains(&Some(revision.number)));
+    let Some(position) = oldest else {
+        return false;
+    };
+    row.revisions.remove(position);
+    true
 }
 
 /// Stores the row with new steps, and gives the stack the networks, secrets and configs of their target.
@@ -398,7 +431,7 @@ fn finish(row: &mut Stack, failure: Option<Box<StepFailure>>) {
     row.deployment.baseline = None;
 }
 
-/// The first failure of a revision stays. That of its rollback is in the steps.
+/// Sets the status of the latest revision. It keeps its first failure; that of its rollback is in the steps.
 fn set_status(row: &mut Stack, status: RevisionStatus, failure: Option<Box<StepFailure>>) {
     if let Some(latest) = row.revisions.last_mut() {
         latest.status = status;

@@ -1,4 +1,7 @@
 //! Reasons why a deployment cannot begin, and notes on one that can.
+//!
+//! The plan of a deployment collects them. A [`Conflict`] rejects the deployment before its first change, and a
+//! [`PlanNote`] is only shown to the user.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -203,7 +206,7 @@ pub enum PlanNote {
     SecretKept(String),
 }
 
-/// Returns the conflicts that only a request can have.
+/// Returns a conflict for each external secret or config of the request that does not exist.
 pub(super) fn of_request(state: &State, request: &DeployRequest) -> Vec<Conflict> {
     let mut conflicts = Vec::new();
     for (kind, name) in &request.external_files {
@@ -221,23 +224,23 @@ pub(super) fn of_request(state: &State, request: &DeployRequest) -> Vec<Conflict
 pub(super) fn of_release(state: &State, stack: &str, release: &Release) -> Vec<Conflict> {
     let mut conflicts = Vec::new();
     for file in &release.files {
-        let Some(found) = state.file_named(file.spec.kind, &file.spec.name) else {
+        let Some(existing) = state.file_named(file.spec.kind, &file.spec.name) else {
             continue;
         };
         let kind = file.spec.kind;
         let name = file.spec.name.clone();
-        let owner = owner(&found.spec.labels).map(str::to_owned);
+        let owner = owner(&existing.spec.labels).map(str::to_owned);
         if owner.as_deref() != Some(stack) {
             conflicts.push(Conflict::FileOfOther { kind, name, owner });
-        } else if found.id != file.pin.file_id {
+        } else if existing.id != file.pin.file_id {
             conflicts.push(Conflict::FileRecreated { kind, name });
-        } else if found.spec.has_placeholders != file.spec.has_placeholders {
+        } else if existing.spec.has_placeholders != file.spec.has_placeholders {
             conflicts.push(Conflict::TemplateDriverChanged { kind, name });
         }
     }
     let services = release.services.values();
     let networks: BTreeSet<&str> = services
-        .flat_map(|one| one.spec.task.network_names())
+        .flat_map(|service| service.spec.task.network_names())
         .collect();
     for name in networks {
         if !release.networks.contains_key(name) && state.network_named(name).is_none() {
@@ -245,14 +248,14 @@ pub(super) fn of_release(state: &State, stack: &str, release: &Release) -> Vec<C
         }
     }
     for (name, service) in &release.services {
-        let Some(found) = state.service_named(name) else {
+        let Some(existing) = state.service_named(name) else {
             continue;
         };
-        let owner = owner(&found.spec.labels).map(str::to_owned);
+        let owner = owner(&existing.spec.labels).map(str::to_owned);
         if owner.as_deref() != Some(stack) {
             let name = name.clone();
             conflicts.push(Conflict::ServiceOfOther { name, owner });
-        } else if std::mem::discriminant(&found.spec.mode)
+        } else if std::mem::discriminant(&existing.spec.mode)
             != std::mem::discriminant(&service.spec.mode)
         {
             conflicts.push(Conflict::ModeChanged(name.clone()));
@@ -270,7 +273,8 @@ pub(super) fn of_open_networks(state: &State, release: &Release) -> Vec<Conflict
         .collect()
 }
 
-/// Returns a note if an existing network has other settings. `None` leaves the choice to the managers.
+/// Returns a note if an existing network has other settings than the wanted ones. A subnet or a gateway that is not
+/// set leaves the choice to the managers, so it never differs.
 pub(super) fn of_network(existing: &NetworkSpec, wanted: &NetworkSpec) -> Option<PlanNote> {
     let differences = [
         (

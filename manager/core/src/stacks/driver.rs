@@ -42,7 +42,7 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct DeploymentDriver {
-    /// By deployment and position of the step.
+    /// The timers of each step, by the id of its deployment and its position.
     monitors: BTreeMap<(Version, u32), StepMonitor>,
 }
 
@@ -57,34 +57,36 @@ impl DeploymentDriver {
     /// never jumps.
     pub fn advance(
         &mut self,
-        input: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         elapsed: Duration,
         ids: &mut dyn IdSource,
     ) -> Vec<StackCommand> {
-        let state = input.state;
+        let state = cluster.state;
         let uploads = state.stacks.uploads.iter();
         let mut commands: Vec<StackCommand> = uploads
-            .filter(|(_, upload)| upload.updated_at + UPLOAD_TIMEOUT <= input.now)
+            .filter(|(_, upload)| upload.updated_at + UPLOAD_TIMEOUT <= cluster.now)
             .map(|(upload, _)| StackCommand::Discard { upload: *upload })
             .collect();
-        let down = plan::down(input.liveness);
+        let down = plan::down(cluster.liveness);
         let mut active = BTreeSet::new();
         for stack in state.stacks().filter(|stack| stack.is_active()) {
             active.insert(stack.deployment.id);
             let view = StepView {
                 state,
-                liveness: input.liveness,
+                liveness: cluster.liveness,
                 down: &down,
                 elapsed,
             };
             let finished = match self.confirm(&view, stack) {
                 None => continue,
-                Some(Ok(())) => finish(state, &down, stack, ids),
-                Some(Err(failure)) => Some(conclude(state, &down, stack, Some(&failure), ids)),
+                Some(Ok(())) => finish_if_due(state, &down, stack, ids),
+                Some(Err(failure)) => {
+                    Some(finish_command(state, &down, stack, Some(&failure), ids))
+                }
             };
             match finished {
                 Some(finish) => commands.push(finish),
-                None => self.steps(&view, stack, ids, &mut commands),
+                None => self.advance_steps(&view, stack, ids, &mut commands),
             }
         }
         self.monitors
@@ -92,26 +94,26 @@ impl DeploymentDriver {
         commands
     }
 
-    /// Checks that the changed services are still up, after the last of them has started and before anything is pruned.
-    /// Returns `None` while that is open.
+    /// Checks that the changed services are still up. The check is due after all steps that change services are done,
+    /// and before anything is pruned.
+    ///
+    /// Returns `None` while the outcome is undecided, and success if the check is not due.
     fn confirm(&mut self, view: &StepView<'_>, stack: &Stack) -> Option<Result<(), StepFailure>> {
         let steps = &stack.deployment.steps;
         let is_due = steps.iter().all(|step| {
-            let prunes = step.action.stage() >= DeploymentStage::PruneServices;
-            step.state
-                == if prunes {
-                    StepState::Pending
-                } else {
-                    StepState::Done
-                }
+            if step.action.stage() >= DeploymentStage::PruneServices {
+                step.state == StepState::Pending
+            } else {
+                step.state == StepState::Done
+            }
         });
-        let mut result = Some(Ok(()));
-        let Some(revision) = stack
-            .latest()
-            .filter(|_| is_due && !stack.is_rolling_back())
-        else {
-            return result;
+        if !is_due || stack.is_rolling_back() {
+            return Some(Ok(()));
+        }
+        let Some(revision) = stack.latest() else {
+            return Some(Ok(()));
         };
+        let mut result = Some(Ok(()));
         for (position, step) in (0..)
             .zip(steps)
             .filter(|(_, step)| step.state == StepState::Done)
@@ -127,7 +129,8 @@ impl DeploymentDriver {
         result
     }
 
-    fn steps(
+    /// Adds the commands that start or finish the steps of the deployment's earliest unfinished stage.
+    fn advance_steps(
         &mut self,
         view: &StepView<'_>,
         stack: &Stack,
@@ -138,22 +141,12 @@ impl DeploymentDriver {
         let steps = &stack.deployment.steps;
         let open = steps.iter().filter(|step| !step.state.is_finished());
         let stage = open.map(|step| step.action.stage()).min();
-        let is_in_the_way = |position: u32, next: &DeploymentStep| {
-            let step = usize::try_from(position)
-                .ok()
-                .and_then(|position| steps.get(position));
-            step.is_some_and(|step| {
-                !step.state.is_finished() && !may_overtake(view.state, stack, next, step)
-            })
-        };
         let has_stopped = !stack.is_rolling_back() && failed_step(stack).is_some();
         for (position, step) in (0..).zip(steps) {
-            let waits = || {
-                step.after
-                    .iter()
-                    .any(|earlier| is_in_the_way(*earlier, step))
-            };
-            if Some(step.action.stage()) != stage || step.state == StepState::Pending && waits() {
+            if Some(step.action.stage()) != stage {
+                continue;
+            }
+            if step.state == StepState::Pending && awaits_earlier_step(view.state, stack, step) {
                 continue;
             }
             let monitor = self.monitors.entry((deployment, position));
@@ -180,8 +173,19 @@ impl DeploymentDriver {
     }
 }
 
-/// Returns whether `next` only needs the service of `earlier` to be started, and that one runs without being ready. It
-/// may need `next` for that. Tasks of an older version may still have something that `next` takes over.
+/// Returns whether the step has to wait for one of the steps that it is ordered after.
+fn awaits_earlier_step(state: &State, stack: &Stack, step: &DeploymentStep) -> bool {
+    step.after
+        .iter()
+        .filter_map(|position| stack.deployment.steps.get(usize::try_from(*position).ok()?))
+        .any(|earlier| !earlier.state.is_finished() && !may_overtake(state, stack, step, earlier))
+}
+
+/// Returns whether `next` may start although the step `earlier` has not finished.
+///
+/// It may if it only needs the earlier service to be started, and that service runs without being ready. The service
+/// may need `next` to become ready. No task of an older version may remain, because it may still have something that
+/// `next` takes over.
 fn may_overtake(
     state: &State,
     stack: &Stack,
@@ -208,7 +212,8 @@ fn may_overtake(
         && tasks().all(|task| task.template_version == service.template_version)
 }
 
-/// Returns the first step whose failure is one of the deployment.
+/// Returns the first step whose failure fails the deployment. A failure to prune secrets, configs or networks does not.
+/// Neither does a rollback's wait for an unchanged service.
 fn failed_step(stack: &Stack) -> Option<&DeploymentStep> {
     stack.deployment.steps.iter().find(|step| {
         step.state.failure().is_some()
@@ -219,7 +224,7 @@ fn failed_step(stack: &Stack) -> Option<&DeploymentStep> {
 
 /// Returns the command that finishes the deployment, if it is due. A deployment stops at its first failure, once
 /// its jobs have exited. A rollback restores as much as it can, but removes nothing after a failure.
-fn finish(
+fn finish_if_due(
     state: &State,
     down: &Down,
     stack: &Stack,
@@ -241,28 +246,30 @@ fn finish(
         return None;
     }
     let failure = failed.and_then(|step| step.state.failure());
-    Some(conclude(state, down, stack, failure, ids))
+    Some(finish_command(state, down, stack, failure, ids))
 }
 
-fn conclude(
+/// Returns the command that finishes the deployment. After a failure it has the steps of a rollback, if one is wanted.
+fn finish_command(
     state: &State,
     down: &Down,
     stack: &Stack,
     failure: Option<&StepFailure>,
     ids: &mut dyn IdSource,
 ) -> StackCommand {
-    let stops = failure.filter(|_| !stack.is_rolling_back());
+    let failure_to_undo = failure.filter(|_| !stack.is_rolling_back());
     StackCommand::Finish {
         stack: stack.name.clone(),
         deployment: stack.deployment.id,
         failure: failure.cloned().map(Box::new),
-        rollback: stops.and_then(|failure| rollback(state, down, stack, failure, ids)),
+        rollback: failure_to_undo
+            .and_then(|failure| rollback_schedule(state, down, stack, failure, ids)),
     }
 }
 
 /// Returns the steps back to the stack before the deployment. There are none if the stack or the failed
 /// service opts out, or if no revision has ever worked: the failed tasks then stay for inspection.
-fn rollback(
+fn rollback_schedule(
     state: &State,
     down: &Down,
     stack: &Stack,
@@ -271,12 +278,13 @@ fn rollback(
 ) -> Option<Schedule> {
     let release = &stack.latest()?.release;
     // A service that has rolled itself back has its former settings again.
-    let spec = (release
-        .services
-        .get(&failure.name)
-        .map(|service| &service.spec))
-    .or_else(|| Some(&state.service_named(&failure.name)?.spec))
-    .filter(|spec| !spec.mode.is_job());
+    let spec = match release.services.get(&failure.name) {
+        Some(service) => Some(&service.spec),
+        None => state
+            .service_named(&failure.name)
+            .map(|service| &service.spec),
+    };
+    let spec = spec.filter(|spec| !spec.mode.is_job());
     // A user who removes a service, or the stack, does not want it back.
     let opts_out = release.on_failure != OnFailure::Rollback
         || matches!(
@@ -296,29 +304,33 @@ fn rollback(
         leftovers: BTreeSet::new(),
         is_rollback: true,
     };
-    let planned = comparison
-        .difference(ids)
-        .map(|difference| difference.schedule);
-    // A rollback that conflicts with a change by somebody else fails at its only step.
-    Some(planned.unwrap_or_else(|conflicts| {
-        let conflict = conflicts
-            .first()
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        let failure = StepFailure::new(
-            &format!("stack {}", stack.name),
-            FailureReason::Rejected,
-            conflict,
-        );
-        let step = DeploymentStep {
-            name: failure.name.clone(),
-            action: StepAction::PutService,
-            after: Vec::new(),
-            state: StepState::Failed(Box::new(failure)),
-        };
-        Schedule {
-            steps: vec![step],
-            ..Schedule::default()
+    match comparison.difference(ids) {
+        Ok(difference) => Some(difference.schedule),
+        Err(conflicts) => {
+            let conflict = conflicts
+                .first()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            Some(rejected_rollback(stack, conflict))
         }
-    }))
+    }
+}
+
+/// Returns the schedule of a rollback that conflicts with somebody else's change. Its only step has failed already.
+fn rejected_rollback(stack: &Stack, conflict: String) -> Schedule {
+    let failure = StepFailure::new(
+        &format!("stack {}", stack.name),
+        FailureReason::Rejected,
+        conflict,
+    );
+    let step = DeploymentStep {
+        name: failure.name.clone(),
+        action: StepAction::PutService,
+        after: Vec::new(),
+        state: StepState::Failed(Box::new(failure)),
+    };
+    Schedule {
+        steps: vec![step],
+        ..Schedule::default()
+    }
 }

@@ -1,4 +1,7 @@
-//! Notes of a plan on limits that begin or end with it: the addresses of ports, and the cluster's default memory limit.
+//! Notes on the limits that a deployment adds or lifts.
+//!
+//! A plan has a note if a port closes or opens at some addresses, and if the cluster's default memory limit begins to
+//! apply to a service.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +17,13 @@ pub(super) fn notes(state: &State, changes: &[PlannedChange]) -> Vec<PlanNote> {
     let mut specs = changes.iter().filter_map(|change| change.after.as_deref());
     let is_project = specs.any(ServiceSpec::is_of_project);
     for change in changes {
-        let (before, Some(after)) = (change.before.as_deref(), change.after.as_deref()) else {
+        let Some(after) = change.after.as_deref() else {
             continue;
         };
-        notes.extend(before.into_iter().flat_map(|before| ports(before, after)));
+        let before = change.before.as_deref();
+        if let Some(before) = before {
+            notes.extend(port_notes(before, after));
+        }
         if let Some(cluster) = state.cluster()
             && !is_project
             && !has_limit(after)
@@ -34,36 +40,38 @@ pub(super) fn notes(state: &State, changes: &[PlannedChange]) -> Vec<PlanNote> {
     notes
 }
 
-fn ports(before: &ServiceSpec, after: &ServiceSpec) -> Vec<PlanNote> {
-    let former = addresses(before);
-    let is_wide = |addresses: &str| matches!(addresses, "" | "0.0.0.0");
-    let note = |(port, now): (String, Vec<String>)| {
+/// Returns a note for each port that changes between all addresses and only some.
+fn port_notes(before: &ServiceSpec, after: &ServiceSpec) -> Vec<PlanNote> {
+    let former = addresses_by_port(before);
+    let is_wildcard = |addresses: &str| matches!(addresses, "" | "0.0.0.0");
+    let mut notes = Vec::new();
+    for (port, addresses) in addresses_by_port(after) {
+        let Some(former_addresses) = former.get(&port) else {
+            continue;
+        };
+        let old = former_addresses.join(" and ");
+        let new = addresses.join(" and ");
         let service = after.name.clone();
-        let earlier = former.get(&port)?;
-        match (earlier.join(" and "), now.join(" and ")) {
-            (earlier, addresses) if is_wide(&earlier) && !is_wide(&addresses) => {
-                Some(PlanNote::PortCloses {
-                    service,
-                    port,
-                    addresses,
-                })
-            }
-            (addresses, now) if is_wide(&now) && !addresses.is_empty() && addresses != now => {
-                Some(PlanNote::PortOpens {
-                    service,
-                    port,
-                    addresses,
-                })
-            }
-            (_, _) => None,
+        if is_wildcard(&old) && !is_wildcard(&new) {
+            notes.push(PlanNote::PortCloses {
+                service,
+                port,
+                addresses: new,
+            });
+        } else if is_wildcard(&new) && !old.is_empty() && old != new {
+            notes.push(PlanNote::PortOpens {
+                service,
+                port,
+                addresses: old,
+            });
         }
-    };
-    addresses(after).into_iter().filter_map(note).collect()
+    }
+    notes
 }
 
 /// Returns the addresses of each port. A port at all addresses has none.
-fn addresses(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
-    let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+fn addresses_by_port(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
+    let mut by_port: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for port in &spec.endpoint.ports {
         let name = match port.published {
             0 => format!("{}/{} in the container", port.target, port.protocol),
@@ -72,9 +80,10 @@ fn addresses(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
         let address = port
             .host_ip
             .filter(|ip| ip.is_ipv4() || !ip.is_unspecified());
-        all.entry(name)
+        by_port
+            .entry(name)
             .or_default()
             .extend(address.map(|ip| ip.to_string()));
     }
-    all
+    by_port
 }

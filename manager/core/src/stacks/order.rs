@@ -1,7 +1,8 @@
 //! The order in which a deployment changes its services.
 //!
-//! A service follows its dependencies. It also follows a service that gives up a port, a name in a network
-//! or a volume that it takes. If that service is not in the release, it is removed first.
+//! A service is changed after its dependencies. It is also changed after a service that gives up a *claim* that it
+//! takes: a port, a name in a network, a volume or a route. If the release lacks that other service, it is removed
+//! first, or its claim is a conflict.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,16 +56,24 @@ impl fmt::Display for Claim {
     }
 }
 
-/// Whether the cluster lets a second service have the same claim. Host ports and volumes are shared, but two
-/// tasks that have one still get in each other's way.
+/// Whether the cluster lets a second service have the same claim. Host ports and volumes can be shared, although two
+/// tasks that have the same one still interfere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sharing {
     Exclusive,
     Shared,
-    /// The ports of all routes.
+    /// A port of the proxy, which all services with routes share.
     AmongRoutes,
 }
 
+impl Sharing {
+    /// Returns how two services share a claim. If they hold it in different ways, they exclude each other.
+    fn combined_with(self, other: Self) -> Self {
+        if self == other { self } else { Self::Exclusive }
+    }
+}
+
+/// Returns the claims of a service with this spec and these published ports.
 fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<Claim, Sharing> {
     let mut claims = BTreeMap::new();
     claims.extend(
@@ -124,13 +133,15 @@ struct Handover<'a> {
 }
 
 impl Handover<'_> {
-    /// The scheduler keeps two tasks with one host port apart by itself. Nothing else keeps two writers of a
-    /// volume apart.
+    /// Returns whether the order must respect this handover. The scheduler keeps two tasks with one host port apart by
+    /// itself, but nothing else keeps two writers of a volume apart.
     fn is_required(&self) -> bool {
         self.sharing == Sharing::Exclusive || matches!(self.claim, Claim::Volume(_))
     }
 }
 
+/// Orders the services of the release, and finds the conflicts between their claims and those of existing services.
+///
 /// `leftovers` are the services that stay in the release only because the request does not prune.
 pub(super) fn order<'a>(
     state: &'a State,
@@ -143,41 +154,31 @@ pub(super) fn order<'a>(
     let handovers = handovers(state, stack, release, leftovers, &mut order);
     check_former_writers(state, stack, release, leftovers, &mut order);
     let edges = |with_dependencies: bool, with_host_ports: bool| {
-        let mut edges = Edges::new();
-        for (name, service) in &release.services {
-            let known = service.depends_on.iter().map(String::as_str);
-            let known = known.filter(|on| with_dependencies && release.services.contains_key(*on));
-            edges.insert(name, known.collect());
-        }
-        for one in &handovers {
-            if with_host_ports || one.is_required() {
-                edges.entry(one.to).or_default().insert(one.from);
-            }
-        }
-        edges
+        order_edges(release, &handovers, with_dependencies, with_host_ports)
     };
-    // A rollback reverses each handover, which can contradict the dependencies. It must work all the same.
-    let sorted = sorted(edges(true, true))
-        .or_else(|_| sorted(edges(true, false)))
-        .or_else(|cycle| {
-            if is_rollback {
-                sorted(edges(false, false))
-            } else {
-                Err(cycle)
-            }
-        });
-    match sorted {
+    // The handovers of host ports are given up first. A rollback reverses each handover, which can contradict the
+    // dependencies. It must work all the same, so it gives up the dependencies too.
+    let mut result = sorted(edges(true, true));
+    if result.is_err() {
+        result = sorted(edges(true, false));
+    }
+    if result.is_err() && is_rollback {
+        result = sorted(edges(false, false));
+    }
+    match result {
         Ok(services) => order.services = services,
         Err(cycle) => {
-            let stuck = handovers.iter().filter(|one| {
-                one.is_required() && cycle.contains(one.from) && cycle.contains(one.to)
+            let stuck = handovers.iter().filter(|handover| {
+                handover.is_required()
+                    && cycle.contains(handover.from)
+                    && cycle.contains(handover.to)
             });
             order
                 .conflicts
-                .extend(stuck.map(|one| Conflict::CannotMove {
-                    claim: one.claim.clone(),
-                    from: one.from.to_owned(),
-                    to: one.to.to_owned(),
+                .extend(stuck.map(|handover| Conflict::CannotMove {
+                    claim: handover.claim.clone(),
+                    from: handover.from.to_owned(),
+                    to: handover.to.to_owned(),
                 }));
             if order.conflicts.is_empty() {
                 let names = cycle.into_iter().map(str::to_owned).collect();
@@ -188,17 +189,42 @@ pub(super) fn order<'a>(
     order
 }
 
-fn holders(state: &State) -> BTreeMap<Claim, Vec<(&Service, Sharing)>> {
-    let mut held: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for service in state.services() {
-        for (claim, sharing) in claims(state, &service.spec, &service.ports) {
-            held.entry(claim).or_default().push((service, sharing));
+/// Returns the edges of the required handovers, and optionally those of dependencies and of host ports.
+fn order_edges<'a>(
+    release: &'a Release,
+    handovers: &[Handover<'a>],
+    with_dependencies: bool,
+    with_host_ports: bool,
+) -> Edges<'a> {
+    let mut edges = Edges::new();
+    for (name, service) in &release.services {
+        let dependencies = service.depends_on.iter().map(String::as_str);
+        let dependencies = dependencies
+            .filter(|dependency| with_dependencies && release.services.contains_key(*dependency));
+        edges.insert(name.as_str(), dependencies.collect());
+    }
+    for handover in handovers {
+        if with_host_ports || handover.is_required() {
+            edges.entry(handover.to).or_default().insert(handover.from);
         }
     }
-    held
+    edges
 }
 
-/// Returns the handovers inside the release, and records the other claims that are held in `order`.
+/// Returns the existing services that hold each claim.
+fn holders(state: &State) -> BTreeMap<Claim, Vec<(&Service, Sharing)>> {
+    let mut by_claim: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for service in state.services() {
+        for (claim, sharing) in claims(state, &service.spec, &service.ports) {
+            by_claim.entry(claim).or_default().push((service, sharing));
+        }
+    }
+    by_claim
+}
+
+/// Returns the handovers between services of the release.
+///
+/// For any other claim that is wanted and held, it records in `order` the service to remove first, or the conflict.
 fn handovers<'a>(
     state: &'a State,
     stack: &str,
@@ -206,50 +232,47 @@ fn handovers<'a>(
     leftovers: &BTreeSet<&str>,
     order: &mut ServiceOrder<'a>,
 ) -> Vec<Handover<'a>> {
-    let held = holders(state);
+    let holders_by_claim = holders(state);
     let wanted: BTreeMap<&str, _> = release
         .services
         .iter()
         .filter(|(name, _)| !leftovers.contains(name.as_str()))
-        .map(|(name, one)| {
+        .map(|(name, service)| {
             (
                 name.as_str(),
-                claims(state, &one.spec, &one.spec.endpoint.ports),
+                claims(state, &service.spec, &service.spec.endpoint.ports),
             )
         })
         .collect();
     let mut handovers = Vec::new();
     for (to, claims) in &wanted {
         for (claim, sharing) in claims {
-            for (holder, held_as) in held.get(claim).into_iter().flatten() {
+            for (holder, held_as) in holders_by_claim.get(claim).into_iter().flatten() {
                 let from = holder.spec.name.as_str();
-                let together = |other: Sharing| {
-                    if other == *sharing {
-                        other
-                    } else {
-                        Sharing::Exclusive
-                    }
-                };
                 let claim = claim.clone();
-                let sharing = together(*held_as);
+                let wanted_as = *sharing;
+                let sharing = wanted_as.combined_with(*held_as);
                 if sharing == Sharing::AmongRoutes {
                     continue;
                 }
-                let is_own = owner(&holder.spec.labels) == Some(stack);
+                let is_in_stack = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
                 let is_shared_already = matches!(claim, Claim::Volume(_))
-                    && held[&claim].iter().any(|(other, _)| {
-                        other.spec.name == *to
-                            && other.spec.mode != Mode::Replicated { replicas: 0 }
+                    && holders_by_claim[&claim].iter().any(|(sharer, _)| {
+                        sharer.spec.name == *to
+                            && sharer.spec.mode != Mode::Replicated { replicas: 0 }
                     });
                 let service = (*to).to_owned();
                 let holder = from.to_owned();
-                let kept = wanted.get(from).filter(|_| is_own);
-                let kept = kept.map(|claims| claims.get(&claim).copied());
+                // `kept` is `None` if the files lack the holder, and `Some(None)` if the holder gives the claim up.
+                let holder_claims = wanted.get(from).filter(|_| is_in_stack);
+                let kept = holder_claims.map(|claims| claims.get(&claim).copied());
                 match (kept, sharing) {
                     _ if from == *to => {}
                     (Some(_), _) if is_shared_already => {}
-                    (Some(kept), _) if kept.is_none_or(|kept| together(kept) != sharing) => {
+                    (Some(kept), _)
+                        if kept.is_none_or(|kept| wanted_as.combined_with(kept) != sharing) =>
+                    {
                         handovers.push(Handover {
                             claim,
                             sharing,
@@ -258,8 +281,9 @@ fn handovers<'a>(
                         });
                     }
                     // The step that takes the route frees it, so its service can stay until the end.
-                    (None, _) if is_own && !is_leftover && matches!(claim, Claim::Route(_)) => {}
-                    (None, _) if is_own && !is_leftover => _ = order.vacated.insert(from),
+                    (None, _)
+                        if is_in_stack && !is_leftover && matches!(claim, Claim::Route(_)) => {}
+                    (None, _) if is_in_stack && !is_leftover => _ = order.vacated.insert(from),
                     (None, Sharing::Exclusive) if is_leftover => {
                         order.conflicts.push(Conflict::TakenByLeftover {
                             claim,
@@ -282,8 +306,10 @@ fn handovers<'a>(
     handovers
 }
 
-/// Only the services of the current files may write to the same data. A service that they lack is removed first if the
-/// request prunes. Otherwise no service may begin to write beside it, as it would after a rename.
+/// Checks the stack's services that the current files lack, but that write to the same data as one of the files.
+///
+/// Such a service is removed first if the request prunes. Otherwise no service may begin to write beside it, as would
+/// happen after a rename. Services that shared the data before only get a note.
 fn check_former_writers<'a>(
     state: &'a State,
     stack: &str,
@@ -339,24 +365,25 @@ fn check_former_writers<'a>(
     }
 }
 
-/// Sorts the services in waves, each in order of name. Fails with the services in or behind a cycle.
+/// Sorts the services topologically, in waves that are each in order of name. The error has the services that are in a
+/// cycle or depend on one.
 fn sorted(mut edges: Edges<'_>) -> Result<Vec<(&str, BTreeSet<&str>)>, BTreeSet<&str>> {
-    let mut open: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut unmet_counts: BTreeMap<&str, usize> = BTreeMap::new();
     let mut followers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, before) in &edges {
-        open.insert(name, before.len());
+        unmet_counts.insert(name, before.len());
         for earlier in before {
             followers.entry(earlier).or_default().push(name);
         }
     }
-    let free = open.iter().filter(|(_, count)| **count == 0);
+    let free = unmet_counts.iter().filter(|(_, count)| **count == 0);
     let mut wave: BTreeSet<&str> = free.map(|(name, _)| *name).collect();
     let mut sorted = Vec::new();
     while !wave.is_empty() {
         for name in std::mem::take(&mut wave) {
             sorted.extend(edges.remove_entry(name));
             for follower in followers.get(name).into_iter().flatten() {
-                let count = open.entry(follower).or_default();
+                let count = unmet_counts.entry(follower).or_default();
                 *count = count.saturating_sub(1);
                 if *count == 0 {
                     wave.insert(follower);

@@ -1,5 +1,8 @@
-//! Plans of deployments and rollbacks. A plan is tried on a copy of the state, with the real `apply` and the
-//! real planner. That finds its rejections, and the tasks that it replaces.
+//! Plans deployments and rollbacks of stacks.
+//!
+//! The manager's API calls [`plan_deploy`] or [`plan_rollback`], and proposes the plan's command. Planning changes
+//! nothing. Each plan is simulated on a copy of the state, with the real `apply` and the real planner. That finds its
+//! rejections, and the tasks that it replaces.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,6 +12,7 @@ use std::{
 use muster_types::{
     preview::Preview,
     runs::ServiceRole,
+    service::ServiceSpec,
     stack::{
         DeploymentStage, DeploymentStep, Release, ReleaseFile, RevisionCause, RevisionStatus,
         Stack, StackRevision,
@@ -35,10 +39,10 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct RollbackRequest {
     pub stack: String,
-    /// After a failed deployment, the default is the last one that worked. Otherwise it is the last one that differs
-    /// from what runs now.
+    /// The revision to return to. After a failed deployment, the default is the last one that worked. Otherwise it is
+    /// the last one that differs from what runs now.
     pub revision: Option<u64>,
-    /// Content that `secret update` has replaced returns too.
+    /// Whether content that `secret update` has replaced is restored too.
     pub restores_secrets: bool,
 }
 
@@ -54,59 +58,51 @@ pub struct StackPlan {
     pub skipped_jobs: Vec<String>,
     /// The revision that a rollback returns to.
     pub returns_to: Option<u64>,
-    /// `None` if the latest revision is deployed and equals the request.
+    /// The command to propose. It is `None` if the latest revision is deployed and equals the request.
     pub begin: Option<BeginDeployment>,
 }
 
+/// Plans the deployment of a request. The error has all conflicts that prevent it.
 pub fn plan_deploy(
-    input: ClusterView<'_>,
+    view: ClusterView<'_>,
     request: &DeployRequest,
     ids: &mut dyn IdSource,
 ) -> Result<StackPlan, Vec<Conflict>> {
-    let state = input.state;
+    let state = view.state;
     let stack = request.stack.as_str();
     let current = release::current(state, stack);
     let target = release::requested(state, request, &current);
     let named: BTreeSet<&str> = request
         .services
         .iter()
-        .map(|one| one.spec.name.as_str())
+        .map(|service| service.spec.name.as_str())
         .collect();
-    let all = target.services.keys().map(String::as_str);
+    let target_names = target.services.keys().map(String::as_str);
     let comparison = Comparison {
         state,
-        down: &down(input.liveness),
+        down: &down(view.liveness),
         stack,
         current: &current,
         target: &target,
-        leftovers: all.filter(|name| !named.contains(name)).collect(),
+        leftovers: target_names.filter(|name| !named.contains(name)).collect(),
         is_rollback: false,
     };
     let mut conflicts = conflict::of_request(state, request);
     let mut difference = match comparison.difference(ids) {
         Ok(difference) if conflicts.is_empty() => difference,
-        other => {
-            conflicts.extend(other.err().unwrap_or_default());
+        Ok(_) => return Err(conflicts),
+        Err(release_conflicts) => {
+            conflicts.extend(release_conflicts);
             return Err(conflicts);
         }
     };
-    difference.notes.extend(leftovers(&comparison, request));
+    difference
+        .notes
+        .extend(leftovers_note(&comparison, request));
     let is_recorded = |latest: &StackRevision| {
-        let order = |release: &Release| -> Vec<_> {
-            let services = release.services.values();
-            services
-                .map(|one| {
-                    (
-                        one.depends_on.clone(),
-                        one.only_started.clone(),
-                        one.keeps_scale,
-                    )
-                })
-                .collect()
-        };
         latest.status == RevisionStatus::Deployed
             && latest.release.on_failure == target.on_failure
-            && order(&latest.release) == order(&target)
+            && deployment_settings(&latest.release) == deployment_settings(&target)
             && release::is_running(state, &latest.release, &current)
     };
     let is_noop = difference.changes.iter().all(PlannedChange::is_kept)
@@ -116,22 +112,39 @@ pub fn plan_deploy(
             .is_some_and(is_recorded);
     let source = (!is_noop).then(|| ReleaseSource::New {
         upload: None,
-        parts: parts(&target, request),
+        parts: release_parts(&target, request),
         on_failure: target.on_failure,
     });
-    complete(input, &comparison, difference, source)
+    build_plan(view, &comparison, difference, source)
 }
 
+/// Returns what a release records about each service apart from its spec.
+fn deployment_settings(release: &Release) -> Vec<(&Vec<String>, &Vec<String>, bool)> {
+    release
+        .services
+        .values()
+        .map(|service| {
+            (
+                &service.depends_on,
+                &service.only_started,
+                service.keeps_scale,
+            )
+        })
+        .collect()
+}
+
+/// Plans the return of a stack to an earlier revision.
 pub fn plan_rollback(
-    input: ClusterView<'_>,
+    view: ClusterView<'_>,
     request: &RollbackRequest,
     ids: &mut dyn IdSource,
 ) -> Result<StackPlan, Vec<Conflict>> {
-    let state = input.state;
+    let state = view.state;
     let stack = request.stack.as_str();
     let current = release::current(state, stack);
-    let revision = chosen(state, request, &current).map_err(|conflict| vec![conflict])?;
-    let (target, kept) = restored(state, request, revision);
+    let revision =
+        rollback_revision(state, request, &current).map_err(|conflict| vec![conflict])?;
+    let (target, kept) = rollback_release(state, request, revision);
     if !request.restores_secrets
         && let Some(secret) = rotation::removed_secret(state, stack, &target)
     {
@@ -139,7 +152,7 @@ pub fn plan_rollback(
     }
     let comparison = Comparison {
         state,
-        down: &down(input.liveness),
+        down: &down(view.liveness),
         stack,
         current: &current,
         target: &target,
@@ -161,18 +174,21 @@ pub fn plan_rollback(
     };
     Ok(StackPlan {
         returns_to: Some(revision.number),
-        ..complete(input, &comparison, difference, Some(source))?
+        ..build_plan(view, &comparison, difference, Some(source))?
     })
 }
 
 /// Returns the release that a rollback to the revision leads to, and the secrets that it keeps.
-fn restored(
+fn rollback_release(
     state: &State,
     request: &RollbackRequest,
     revision: &StackRevision,
 ) -> (Arc<Release>, Vec<ReleaseFile>) {
-    let mut kept = rotation::kept_secrets(state, &revision.release);
-    kept.retain(|_| !request.restores_secrets);
+    let kept = if request.restores_secrets {
+        Vec::new()
+    } else {
+        rotation::kept_secrets(state, &revision.release)
+    };
     (rotation::with_secrets(&revision.release, &kept), kept)
 }
 
@@ -180,82 +196,25 @@ pub(super) fn down(liveness: &Liveness) -> Down {
     liveness.all_down().map(|(node, _)| node).collect()
 }
 
-fn chosen<'a>(
+/// Returns the revision that the rollback returns to.
+fn rollback_revision<'a>(
     state: &'a State,
     request: &RollbackRequest,
     current: &Release,
 ) -> Result<&'a StackRevision, Conflict> {
     let name = request.stack.clone();
-    let row = state
-        .stack(&name)
-        .ok_or_else(|| Conflict::NoRevisions(name.clone()))?;
-    let is_deployed = |revision: &&StackRevision| revision.status == RevisionStatus::Deployed;
-    let Some(number) = request.revision else {
-        // Earlier versions have recorded held services.
-        let has_no_held = |revision: &&StackRevision| {
-            let mut services = revision.release.services.values();
-            services.all(|service| service.spec.role != ServiceRole::Held)
-        };
-        let newest_first = row.revisions.iter().rev();
-        let mut candidates: Vec<_> = newest_first
-            .filter(is_deployed)
-            .filter(has_no_held)
-            .collect();
-        let working = candidates
-            .iter()
-            .find(|one| one.failure.is_none())
-            .map(|one| one.number);
-        // A revision with a failed route is the last resort, unless that route fails now too.
-        let present = row.last_deployed().and_then(|one| one.failure.as_ref());
-        candidates.sort_by_key(|one| one.failure.is_some() && one.failure.as_ref() != present);
-        let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
-        let found = candidates.iter().copied().find(|one| {
-            let mut target = restored(state, request, one).0;
-            if matches!(one.cause, RevisionCause::Rollback { .. })
-                && row
-                    .latest()
-                    .is_some_and(|latest| latest.number == one.number)
-            {
-                target = release::with_smaller_budgets(state, &target).into();
-            }
-            has_failed
-                || !release::is_running(state, &target, current)
-                || row
-                    .latest()
-                    .is_some_and(|latest| release::has_other_scale(&one.release, &latest.release))
-        });
-        // Only the user knows whether that route matters more than the changes since.
-        let last = row.last_deployed().map(|one| one.number);
-        let failed: Vec<_> = candidates
-            .iter()
-            .filter(|one| one.failure.is_some())
-            .map(|one| one.number)
-            .filter(|number| {
-                Some(*number) != last && found.is_some_and(|found| found.number <= *number)
-            })
-            .collect();
-        if let Some((previous, working)) = failed
-            .iter()
-            .copied()
-            .max()
-            .filter(|_| failed.len() > 1 || found.is_some_and(|one| one.failure.is_some()))
-            .zip(working)
-            && working < previous
-        {
-            return Err(Conflict::RouteFailedBefore {
-                stack: name,
-                previous,
-                working,
-            });
-        }
-        return found.ok_or(Conflict::NoEarlierRevision(name));
+    let Some(stack) = state.stack(&name) else {
+        return Err(Conflict::NoRevisions(name));
     };
-    match row.revision(number) {
+    let Some(number) = request.revision else {
+        return default_revision(state, request, stack, current);
+    };
+    match stack.revision(number) {
         None => Err(Conflict::NoSuchRevision {
             stack: name,
             number,
         }),
-        Some(revision) if is_deployed(&revision) => Ok(revision),
+        Some(revision) if revision.status == RevisionStatus::Deployed => Ok(revision),
         Some(_) => Err(Conflict::NeverDeployed {
             stack: name,
             number,
@@ -263,12 +222,101 @@ fn chosen<'a>(
     }
 }
 
+/// Returns the revision for a rollback that names none.
+///
+/// Only deployed revisions are candidates. If one of them has a `failure`, that is the failure of a route.
+fn default_revision<'a>(
+    state: &State,
+    request: &RollbackRequest,
+    stack: &'a Stack,
+    current: &Release,
+) -> Result<&'a StackRevision, Conflict> {
+    let newest_first = stack.revisions.iter().rev();
+    let mut candidates: Vec<&StackRevision> = newest_first
+        .filter(|revision| revision.status == RevisionStatus::Deployed)
+        .filter(|revision| !has_held_service(&revision.release))
+        .collect();
+    let last_working = candidates
+        .iter()
+        .find(|revision| revision.failure.is_none())
+        .map(|revision| revision.number);
+
+    // A revision with a failed route is the last resort, unless that route fails now too.
+    let present_failure = stack
+        .last_deployed()
+        .and_then(|revision| revision.failure.as_ref());
+    candidates.sort_by_key(|revision| {
+        revision.failure.is_some() && revision.failure.as_ref() != present_failure
+    });
+    let has_failed = stack
+        .latest()
+        .is_some_and(|latest| latest.status != RevisionStatus::Deployed);
+    let chosen = candidates.iter().copied().find(|revision| {
+        has_failed || rollback_changes_stack(state, request, stack, revision, current)
+    });
+    let Some(chosen) = chosen else {
+        return Err(Conflict::NoEarlierRevision(request.stack.clone()));
+    };
+
+    // The rollback may end at a revision with a failed route, or skip several of them. Only the user knows whether
+    // that route matters more than the changes since.
+    let last_deployed = stack.last_deployed().map(|revision| revision.number);
+    let with_failed_route: Vec<u64> = candidates
+        .iter()
+        .filter(|revision| revision.failure.is_some())
+        .map(|revision| revision.number)
+        .filter(|number| Some(*number) != last_deployed && chosen.number <= *number)
+        .collect();
+    let needs_choice = with_failed_route.len() > 1 || chosen.failure.is_some();
+    if needs_choice
+        && let Some(previous) = with_failed_route.iter().copied().max()
+        && let Some(working) = last_working
+        && working < previous
+    {
+        return Err(Conflict::RouteFailedBefore {
+            stack: request.stack.clone(),
+            previous,
+            working,
+        });
+    }
+    Ok(chosen)
+}
+
+/// Returns whether the release has a service that Docker Swarm still runs. Earlier versions have recorded those.
+fn has_held_service(release: &Release) -> bool {
+    release
+        .services
+        .values()
+        .any(|service| service.spec.role == ServiceRole::Held)
+}
+
+/// Returns whether a rollback to the revision would change what runs now.
+fn rollback_changes_stack(
+    state: &State,
+    request: &RollbackRequest,
+    stack: &Stack,
+    revision: &StackRevision,
+    current: &Release,
+) -> bool {
+    let (mut target, _) = rollback_release(state, request, revision);
+    let is_latest = stack
+        .latest()
+        .is_some_and(|latest| latest.number == revision.number);
+    if is_latest && matches!(revision.cause, RevisionCause::Rollback { .. }) {
+        target = Arc::new(release::with_smaller_budgets(state, &target));
+    }
+    !release::is_running(state, &target, current)
+        || stack
+            .latest()
+            .is_some_and(|latest| release::has_other_scale(&revision.release, &latest.release))
+}
+
 /// Names the objects that stay although the request lacks them.
-fn leftovers(comparison: &Comparison<'_>, request: &DeployRequest) -> Option<PlanNote> {
+fn leftovers_note(comparison: &Comparison<'_>, request: &DeployRequest) -> Option<PlanNote> {
     let target = comparison.target;
     let is_complete = comparison.leftovers.is_empty()
-        && (target.files.len(), target.networks.len())
-            == (request.files.len(), request.networks.len());
+        && target.files.len() == request.files.len()
+        && target.networks.len() == request.networks.len();
     if is_complete {
         return None;
     }
@@ -291,7 +339,8 @@ fn leftovers(comparison: &Comparison<'_>, request: &DeployRequest) -> Option<Pla
     (!names.is_empty()).then_some(PlanNote::Leftovers(names))
 }
 
-fn parts(target: &Release, request: &DeployRequest) -> Vec<ReleasePart> {
+/// Splits the release and its new contents into parts, which can be uploaded in several log entries.
+fn release_parts(target: &Release, request: &DeployRequest) -> Vec<ReleasePart> {
     let contents = request.new_contents.iter().cloned();
     let networks = target.networks.values().cloned().map(Box::new);
     contents
@@ -302,9 +351,9 @@ fn parts(target: &Release, request: &DeployRequest) -> Vec<ReleasePart> {
         .collect()
 }
 
-/// Adds the command and its effect on the tasks.
-fn complete(
-    input: ClusterView<'_>,
+/// Completes a difference to a plan: it adds the command, and simulates its effect on the tasks.
+fn build_plan(
+    view: ClusterView<'_>,
     comparison: &Comparison<'_>,
     difference: Difference,
     source: Option<ReleaseSource>,
@@ -324,18 +373,10 @@ fn complete(
     let latest = state.stack(stack).and_then(Stack::latest);
     notes.extend(
         latest
-            .filter(|one| one.status.is_active())
-            .map(|one| PlanNote::InProgress(one.number)),
+            .filter(|revision| revision.status.is_active())
+            .map(|revision| PlanNote::InProgress(revision.number)),
     );
-    // After a failure, the objects are a mixture that nobody wants to return to.
-    let is_unrecorded = !current.services.is_empty()
-        && latest.is_none_or(|latest| {
-            let worked = state.stack(stack).and_then(Stack::last_deployed);
-            matches!(
-                latest.status,
-                RevisionStatus::Deployed | RevisionStatus::RolledBack
-            ) && worked.is_some_and(|worked| !release::is_running(state, &worked.release, current))
-        });
+    let is_unrecorded = has_unrecorded_changes(state, stack, current);
     let skipped_jobs = schedule.skipped_jobs.clone();
     let networks = schedule.networks.iter();
     let new_networks = networks
@@ -352,17 +393,14 @@ fn complete(
     });
     let simulation = begin
         .as_ref()
-        .map(|begin| simulate(input, begin))
+        .map(|begin| simulate(view, begin))
         .transpose()?;
-    let result = simulation.as_ref().map(|one| Box::new(one.state().clone()));
+    let result = simulation
+        .as_ref()
+        .map(|simulation| Box::new(simulation.state().clone()));
     let tasks = simulation.map(Simulation::finish).unwrap_or_default();
-    let [before, after] = [current, comparison.target].map(|release| {
-        release
-            .services
-            .values()
-            .map(|one| &one.spec)
-            .collect::<Vec<_>>()
-    });
+    let before = service_specs(current);
+    let after = service_specs(comparison.target);
     Ok(StackPlan {
         change: Change {
             stack: Some(stack.to_owned()),
@@ -380,9 +418,37 @@ fn complete(
     })
 }
 
-fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulation, Vec<Conflict>> {
+fn service_specs(release: &Release) -> Vec<&ServiceSpec> {
+    release
+        .services
+        .values()
+        .map(|service| &service.spec)
+        .collect()
+}
+
+/// Returns whether the stack's objects are in a state that no revision has, and that a takeover should record.
+fn has_unrecorded_changes(state: &State, stack: &str, current: &Release) -> bool {
+    if current.services.is_empty() {
+        return false;
+    }
+    let Some(latest) = state.stack(stack).and_then(Stack::latest) else {
+        return true;
+    };
+    // After a failure, the objects are a mixture that nobody wants to return to.
+    if !matches!(
+        latest.status,
+        RevisionStatus::Deployed | RevisionStatus::RolledBack
+    ) {
+        return false;
+    }
+    let last_deployed = state.stack(stack).and_then(Stack::last_deployed);
+    last_deployed.is_some_and(|revision| !release::is_running(state, &revision.release, current))
+}
+
+/// Runs the deployment on a copy of the state. A deployment in progress is first treated as finished.
+fn simulate(view: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulation, Vec<Conflict>> {
     let stack = &begin.stack;
-    let mut simulation = Simulation::new(input.state.clone(), input.liveness, input.now);
+    let mut simulation = Simulation::new(view.state.clone(), view.liveness, view.now);
     let apply = |simulation: &mut Simulation, command| {
         simulation.apply(command).map_err(|rejection| {
             let name = format!("stack {stack}");
@@ -390,7 +456,7 @@ fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulatio
             vec![Conflict::Rejected { name, rejection }]
         })
     };
-    if let Some(active) = input.state.stack(stack).filter(|row| row.is_active()) {
+    if let Some(active) = view.state.stack(stack).filter(|row| row.is_active()) {
         let finish = StackCommand::Finish {
             stack: stack.clone(),
             deployment: active.deployment.id,

@@ -1,5 +1,8 @@
-//! Releases: the one that the cluster runs, the one that a request describes, and the spec that a service
-//! gets from one.
+//! Builds and compares releases. A release is everything that a stack consists of in one revision.
+//!
+//! `current` is the release that the cluster runs, `requested` the one that a request describes, and `undoing`
+//! the one that a failed deployment returns to. The planning of a deployment and `apply` both take a service's spec
+//! from `resolved`, so they agree on it. The files of a release are always sorted by kind and name.
 
 pub(crate) mod rotation;
 
@@ -39,22 +42,8 @@ pub struct DeployRequest {
 
 /// Returns the stack's objects as they are. Dependencies come from its last deployment.
 pub(crate) fn current(state: &State, stack: &str) -> Release {
-    let known = state.stack(stack).and_then(|row| row.last_deployed());
-    let known = known.map(|revision| &*revision.release);
-    let of_service = |service: &Service| {
-        let name = &service.spec.name;
-        let earlier = known.and_then(|known| known.services.get(name));
-        let recorded = ReleaseService {
-            spec: service.spec.clone(),
-            depends_on: earlier.map_or_else(Vec::new, |one| one.depends_on.clone()),
-            only_started: earlier.map_or_else(Vec::new, |one| one.only_started.clone()),
-            keeps_scale: false,
-            is_unfinished: service.run.is_some()
-                && service.schedule().is_none()
-                && !progress::summary(state, service, &Down::new()).is_ready(),
-        };
-        (name.clone(), Arc::new(recorded))
-    };
+    let last_release = state.stack(stack).and_then(|row| row.last_deployed());
+    let last_release = last_release.map(|revision| &*revision.release);
     let mut files: Vec<ReleaseFile> = state
         .files
         .rows()
@@ -64,13 +53,18 @@ pub(crate) fn current(state: &State, stack: &str) -> Release {
             pin: file.newest_pin(),
         })
         .collect();
-    files.sort_by(|one, other| one.key().cmp(&other.key()));
+    files.sort_by(|left, right| left.key().cmp(&right.key()));
     Release {
         services: state
             .services()
             .filter(|service| owner(&service.spec.labels) == Some(stack))
             .filter(|service| service.spec.role.run_kind().is_none())
-            .map(of_service)
+            .map(|service| {
+                (
+                    service.spec.name.clone(),
+                    Arc::new(recorded_service(state, service, last_release)),
+                )
+            })
             .collect(),
         networks: state
             .networks()
@@ -78,7 +72,27 @@ pub(crate) fn current(state: &State, stack: &str) -> Release {
             .map(|network| (network.spec.name.clone(), network.spec.clone()))
             .collect(),
         files,
-        on_failure: known.map(|known| known.on_failure).unwrap_or_default(),
+        on_failure: last_release
+            .map(|last_release| last_release.on_failure)
+            .unwrap_or_default(),
+    }
+}
+
+/// Returns an existing service as a release records it. Its dependencies are those that it has in `last_release`.
+fn recorded_service(
+    state: &State,
+    service: &Service,
+    last_release: Option<&Release>,
+) -> ReleaseService {
+    let earlier = last_release.and_then(|release| release.services.get(&service.spec.name));
+    ReleaseService {
+        spec: service.spec.clone(),
+        depends_on: earlier.map_or_else(Vec::new, |earlier| earlier.depends_on.clone()),
+        only_started: earlier.map_or_else(Vec::new, |earlier| earlier.only_started.clone()),
+        keeps_scale: false,
+        is_unfinished: service.run.is_some()
+            && service.schedule().is_none()
+            && !progress::summary(state, service, &Down::new()).is_ready(),
     }
 }
 
@@ -88,17 +102,11 @@ pub(crate) fn undoing(state: &State, stack: &Stack) -> Option<Release> {
     let baseline = stack.deployment.baseline.as_deref()?;
     let failed = &stack.latest()?.release;
     let mut release = current(state, &stack.name);
-    let has_changed_service = |step: &&DeploymentStep| {
-        let both = state
-            .service_named(&step.name)
-            .zip(baseline.services.get(&step.name));
-        let has_lost_routes = !failed.services.contains_key(&step.name)
-            && both.is_some_and(|(now, before)| {
-                now.spec.endpoint.routes != before.spec.endpoint.routes
-            });
-        (step.state != StepState::Pending || has_lost_routes) && step.action.changes_own_service()
-    };
-    for DeploymentStep { name, .. } in stack.deployment.steps.iter().filter(has_changed_service) {
+    for step in &stack.deployment.steps {
+        if !has_changed_service(state, step, baseline, failed) {
+            continue;
+        }
+        let name = &step.name;
         let Some(before) = baseline.services.get(name) else {
             release.services.remove(name);
             continue;
@@ -106,7 +114,7 @@ pub(crate) fn undoing(state: &State, stack: &Stack) -> Option<Release> {
         let keeps_scale = failed
             .services
             .get(name)
-            .is_some_and(|one| one.keeps_scale || one.spec.mode == before.spec.mode);
+            .is_some_and(|service| service.keeps_scale || service.spec.mode == before.spec.mode);
         let restored = ReleaseService {
             keeps_scale,
             ..ReleaseService::clone(before)
@@ -125,11 +133,35 @@ pub(crate) fn undoing(state: &State, stack: &Stack) -> Option<Release> {
     );
     release
         .files
-        .sort_by(|one, other| one.key().cmp(&other.key()));
+        .sort_by(|left, right| left.key().cmp(&right.key()));
     release.networks.retain(|name, _| {
         baseline.networks.contains_key(name) || !failed.networks.contains_key(name)
     });
     Some(release)
+}
+
+/// Returns whether the deployment from `baseline` to `failed` has changed the service of this step so far.
+fn has_changed_service(
+    state: &State,
+    step: &DeploymentStep,
+    baseline: &Release,
+    failed: &Release,
+) -> bool {
+    if !step.action.changes_own_service() {
+        return false;
+    }
+    if step.state != StepState::Pending {
+        return true;
+    }
+    // A service that is yet to be pruned may have lost its routes to another step already.
+    if failed.services.contains_key(&step.name) {
+        return false;
+    }
+    let Some(present) = state.service_named(&step.name) else {
+        return false;
+    };
+    let before = baseline.services.get(&step.name);
+    before.is_some_and(|before| present.spec.endpoint.routes != before.spec.endpoint.routes)
 }
 
 /// Returns the release that the request describes. Without `prunes`, it includes the objects of the
@@ -140,7 +172,7 @@ pub(crate) fn requested(state: &State, request: &DeployRequest, current: &Releas
         ..Release::default()
     };
     let mut files = request.files.clone();
-    let named: BTreeSet<_> = request.files.iter().map(ReleaseFile::key).collect();
+    let requested_files: BTreeSet<_> = request.files.iter().map(ReleaseFile::key).collect();
     let used: BTreeSet<_> = request
         .services
         .iter()
@@ -153,23 +185,28 @@ pub(crate) fn requested(state: &State, request: &DeployRequest, current: &Releas
                 .map(|(kind, name)| (*kind, name.as_str())),
         )
         .collect();
-    let requested: BTreeSet<&String> = request.services.iter().map(|one| &one.spec.name).collect();
+    let requested: BTreeSet<&String> = request
+        .services
+        .iter()
+        .map(|service| &service.spec.name)
+        .collect();
     let leftovers = current
         .services
         .values()
-        .filter(|one| !requested.contains(&one.spec.name));
-    let of_leftovers: BTreeSet<_> = leftovers
+        .filter(|service| !requested.contains(&service.spec.name));
+    let mounted_by_leftovers: BTreeSet<_> = leftovers
         .flat_map(|service| &service.spec.task.container.files)
         .map(|mount| (mount.kind, mount.name.as_str()))
         .collect();
     let is_kept = |file: &&ReleaseFile| {
-        // An archive of the project's files goes with its last mount.
-        let is_needed =
-            !file.spec.labels.contains_key(SOURCE_LABEL) || of_leftovers.contains(&file.key());
-        !named.contains(&file.key()) && (!request.prunes && is_needed || used.contains(&file.key()))
+        // An archive of the project's files is removed with its last mount, even without pruning.
+        let is_needed = !file.spec.labels.contains_key(SOURCE_LABEL)
+            || mounted_by_leftovers.contains(&file.key());
+        !requested_files.contains(&file.key())
+            && (!request.prunes && is_needed || used.contains(&file.key()))
     };
     files.extend(current.files.iter().filter(is_kept).cloned());
-    files.sort_by(|one, other| one.key().cmp(&other.key()));
+    files.sort_by(|left, right| left.key().cmp(&right.key()));
     release.files = files;
 
     let used: BTreeSet<&str> = request
@@ -245,8 +282,10 @@ pub(crate) fn repinned(spec: &ServiceSpec, release: &Release) -> ServiceSpec {
     spec
 }
 
-/// Returns the spec that the service gets from the release now. An existing service keeps what a release
-/// does not decide: its forced restarts, its revisions of external files, and perhaps its scale.
+/// Returns the spec that the service gets from the release now.
+///
+/// An existing service keeps what a release does not decide: its count of forced restarts, its revisions of external
+/// files, and with `keeps_scale` its number of replicas.
 pub(crate) fn resolved(
     state: &State,
     service: &ReleaseService,
@@ -254,18 +293,21 @@ pub(crate) fn resolved(
     is_rollback: bool,
 ) -> ServiceSpec {
     let mut spec = service.spec.clone();
-    let existing = state.service_named(&spec.name).map(|found| &found.spec);
+    let existing = state.service_named(&spec.name).map(|service| &service.spec);
     let is_job = spec.mode.is_job();
     for mount in &mut spec.task.container.files {
-        let own = release.file(mount.kind, &mount.name);
-        if own.is_some_and(|own| mount.pin.is_some_and(|pin| pin.file_id == own.pin.file_id)) {
+        let release_file = release.file(mount.kind, &mount.name);
+        if release_file
+            .is_some_and(|file| mount.pin.is_some_and(|pin| pin.file_id == file.pin.file_id))
+        {
             continue;
         }
-        let mut known = existing.iter().flat_map(|spec| &spec.task.container.files);
-        let known = known.find(|known| (known.kind, &known.name) == (mount.kind, &mount.name));
-        let known = known.filter(|_| is_job || own.is_none());
-        mount.pin = known.and_then(|known| known.pin);
-        mount.has_placeholders = known.is_some_and(|known| known.has_placeholders);
+        let mut present_mounts = existing.iter().flat_map(|spec| &spec.task.container.files);
+        let present =
+            present_mounts.find(|present| present.kind == mount.kind && present.name == mount.name);
+        let inherited = present.filter(|_| is_job || release_file.is_none());
+        mount.pin = inherited.and_then(|present| present.pin);
+        mount.has_placeholders = inherited.is_some_and(|present| present.has_placeholders);
     }
     let Some(existing) = existing else {
         return spec;
@@ -286,21 +328,32 @@ pub(crate) fn resolved(
 
 /// Returns whether the cluster runs the release, apart from scale and credentials.
 pub(crate) fn is_running(state: &State, release: &Release, current: &Release) -> bool {
-    let is_same = |service: &Arc<ReleaseService>| {
-        current.services.get(&service.spec.name).is_some_and(|now| {
-            let spec = ServiceSpec {
-                mode: now.spec.mode,
-                credentials: now.spec.credentials.clone(),
-                ..resolved(state, service, release, false)
-            };
-            // A job gets the newest content whenever it runs again.
-            spec == now.spec
-                || spec.mode.is_job() && repinned(&spec, release) == repinned(&now.spec, release)
-        })
-    };
     release.files == current.files
         && release.services.len() == current.services.len()
-        && release.services.values().all(is_same)
+        && release
+            .services
+            .values()
+            .all(|service| is_service_running(state, service, release, current))
+}
+
+/// Returns whether `current` has this service of `release`, apart from scale and credentials.
+fn is_service_running(
+    state: &State,
+    service: &ReleaseService,
+    release: &Release,
+    current: &Release,
+) -> bool {
+    let Some(present) = current.services.get(&service.spec.name) else {
+        return false;
+    };
+    let spec = ServiceSpec {
+        mode: present.spec.mode,
+        credentials: present.spec.credentials.clone(),
+        ..resolved(state, service, release, false)
+    };
+    // A job gets the newest content whenever it runs again.
+    spec == present.spec
+        || spec.mode.is_job() && repinned(&spec, release) == repinned(&present.spec, release)
 }
 
 /// Returns whether nobody has changed the stack since its latest revision.
@@ -311,7 +364,7 @@ pub fn runs_latest(state: &State, stack: &Stack) -> bool {
         .is_some_and(|latest| is_running(state, &latest.release, &current(state, &stack.name)))
 }
 
-/// Returns the release with the budgets that a rollback to it has kept.
+/// Returns the release as a rollback to it leaves the services. A rollback keeps a smaller disruption budget.
 pub(crate) fn with_smaller_budgets(state: &State, release: &Release) -> Release {
     let mut release = release.clone();
     for (name, service) in &mut release.services {
@@ -324,18 +377,20 @@ pub(crate) fn with_smaller_budgets(state: &State, release: &Release) -> Release 
 }
 
 /// Returns whether the releases differ in the replicas that their files name.
-pub(crate) fn has_other_scale(one: &Release, other: &Release) -> bool {
+pub(crate) fn has_other_scale(first: &Release, second: &Release) -> bool {
     let scale = |service: &ReleaseService| (!service.keeps_scale).then_some(service.spec.mode);
-    one.services.iter().any(|(name, service)| {
-        other
+    first.services.iter().any(|(name, service)| {
+        second
             .services
             .get(name)
-            .is_some_and(|other| scale(other) != scale(service))
+            .is_some_and(|second| scale(second) != scale(service))
     })
 }
 
-/// Returns the place of new content of a stack's secret or config. A file that an earlier revision had gets
-/// its id again so that a rollback can restore the earlier content. `fresh` is for any other new file.
+/// Returns the pin for new content of a stack's secret or config.
+///
+/// A file that an earlier revision had gets its id again, so a rollback can restore the earlier content. Any other new
+/// file gets the id `fresh`.
 #[must_use]
 pub fn next_pin(state: &State, stack: &str, spec: &FileSpec, fresh: FileId) -> FilePin {
     if let Some(file) = state.file_named(spec.kind, &spec.name) {
@@ -344,18 +399,23 @@ pub fn next_pin(state: &State, stack: &str, spec: &FileSpec, fresh: FileId) -> F
             revision: file.next,
         };
     }
-    let earlier = state.stack(stack).and_then(|row| {
-        let mut newest_first = row.revisions.iter().rev();
-        let file = newest_first.find_map(|one| one.release.file(spec.kind, &spec.name))?;
-        let (last, _) = row.contents.get(&file.pin.file_id)?.last_key_value()?;
-        Some(FilePin {
-            file_id: file.pin.file_id,
-            revision: Revision(last.0.saturating_add(1)),
-        })
-    });
+    let earlier = state
+        .stack(stack)
+        .and_then(|row| next_pin_of_removed(row, spec));
     earlier.unwrap_or(FilePin {
         file_id: fresh,
         revision: Revision::FIRST,
+    })
+}
+
+/// Returns the next pin of a file that no longer exists, if a revision of the stack still has it.
+fn next_pin_of_removed(stack: &Stack, spec: &FileSpec) -> Option<FilePin> {
+    let mut newest_first = stack.revisions.iter().rev();
+    let file = newest_first.find_map(|revision| revision.release.file(spec.kind, &spec.name))?;
+    let (last, _) = stack.contents.get(&file.pin.file_id)?.last_key_value()?;
+    Some(FilePin {
+        file_id: file.pin.file_id,
+        revision: Revision(last.0.saturating_add(1)),
     })
 }
 
@@ -366,13 +426,14 @@ pub fn has_newer_file(state: &State, stack: &str, basis: Version) -> bool {
     files.any(|file| file.version > basis && owner(&file.spec.labels) == Some(stack))
 }
 
+/// Summarizes the stack's services. A plan stores the summary, and `apply` rejects the plan if it has changed.
 #[must_use]
 pub fn known_services(state: &State, stack: &str) -> KnownServices {
     let services = state.services().filter(|service| {
         owner(&service.spec.labels) == Some(stack) && service.spec.role.run_kind().is_none()
     });
-    services.fold(KnownServices::default(), |known, service| KnownServices {
-        count: known.count + 1,
-        updated_at: known.updated_at.max(service.updated_at),
+    services.fold(KnownServices::default(), |summary, service| KnownServices {
+        count: summary.count + 1,
+        updated_at: summary.updated_at.max(service.updated_at),
     })
 }

@@ -1,4 +1,8 @@
-//! Compares a release with the cluster: what happens to each object, and the steps that do it.
+//! Compares a release with the cluster, and finds what happens to each object and the steps that do it.
+//!
+//! Plans use it, and so does the driver for the rollback of a failed deployment. A step refers only to steps before it.
+//! Secrets, configs and networks need no step unless they are removed, because the command that begins the deployment
+//! creates and changes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +29,7 @@ use crate::{
     state::State,
 };
 
+/// What a deployment changes, and its steps.
 #[derive(Debug, Default)]
 pub(super) struct Difference {
     pub(super) changes: Vec<PlannedChange>,
@@ -32,6 +37,7 @@ pub(super) struct Difference {
     pub(super) schedule: Schedule,
 }
 
+/// The release that a stack runs, and the one that it is to get.
 #[derive(Debug)]
 pub(super) struct Comparison<'a> {
     pub(super) state: &'a State,
@@ -63,25 +69,25 @@ impl Comparison<'_> {
         }
         let mut difference = Difference::default();
         difference.notes.append(&mut order.notes);
-        self.files(&mut difference);
-        self.networks(&mut difference, ids);
+        self.compare_files(&mut difference);
+        self.compare_networks(&mut difference, ids);
         for name in &order.vacated {
             let change = PlannedChange::new(ObjectKind::Service, name, Operation::Vacate);
             difference.add(change, StepAction::VacateService);
         }
-        self.services(&mut difference, &order);
-        self.other_services(&mut difference);
-        self.removals(&mut difference, &order.vacated);
+        self.schedule_services(&mut difference, &order);
+        self.schedule_outside_services(&mut difference);
+        self.schedule_removals(&mut difference, &order.vacated);
         Ok(difference)
     }
 
-    fn files(&self, difference: &mut Difference) {
+    fn compare_files(&self, difference: &mut Difference) {
         for file in &self.target.files {
             let (kind, name) = file.key();
             let operation = match self.current.file(kind, name) {
                 None => Operation::Create,
-                Some(now) if now.pin != file.pin => Operation::NewContent,
-                Some(now) if now != file => Operation::Update,
+                Some(present) if present.pin != file.pin => Operation::NewContent,
+                Some(present) if present != file => Operation::Update,
                 Some(_) => Operation::Keep,
             };
             let change = PlannedChange::new(ObjectKind::File(kind), name, operation);
@@ -89,7 +95,7 @@ impl Comparison<'_> {
         }
     }
 
-    fn networks(&self, difference: &mut Difference, ids: &mut dyn IdSource) {
+    fn compare_networks(&self, difference: &mut Difference, ids: &mut dyn IdSource) {
         for (name, spec) in &self.target.networks {
             if let Some(existing) = self.state.network_named(name) {
                 difference
@@ -104,16 +110,18 @@ impl Comparison<'_> {
         }
     }
 
-    /// An unchanged service gets a step only if a changed one has to wait for it, if it has yet to work, or if it
-    /// is the sidecar of a changed one.
-    fn services(&self, difference: &mut Difference, order: &ServiceOrder<'_>) {
+    /// Adds the changes and the steps of the release's services.
+    ///
+    /// An unchanged service gets a step only if a changed one has to wait for it, if it has yet to work, or if it is
+    /// the sidecar of a changed one.
+    fn schedule_services(&self, difference: &mut Difference, order: &ServiceOrder<'_>) {
         let mut changes = Vec::new();
         for (name, _) in &order.services {
             changes.extend(
                 self.target
                     .services
                     .get(*name)
-                    .map(|one| self.service(one, difference)),
+                    .map(|service| self.service_change(service, difference)),
             );
         }
         let mut needed = BTreeSet::new();
@@ -123,12 +131,13 @@ impl Comparison<'_> {
                 .services
                 .get(*name)
                 .filter(|_| !self.leftovers.contains(name));
-            let owner = service.and_then(|one| one.spec.task.network_owner());
+            let owner = service.and_then(|service| service.spec.task.network_owner());
             if !change.is_kept() || owner.is_some_and(|owner| needed.contains(owner)) {
                 needed.insert(*name);
             }
         }
-        needed.extend(self.unproven());
+        needed.extend(self.unproven_services());
+        // Going backwards, each service that is needed makes those before it needed.
         for (name, before) in order.services.iter().rev() {
             if needed.contains(name) {
                 needed.extend(before);
@@ -138,7 +147,7 @@ impl Comparison<'_> {
         for ((name, before), change) in order.services.iter().zip(changes) {
             let after: Vec<u32> = before
                 .iter()
-                .filter_map(|one| positions.get(one))
+                .filter_map(|earlier| positions.get(earlier))
                 .copied()
                 .collect();
             let is_ready = change.operation == Operation::Keep && after.is_empty();
@@ -164,8 +173,11 @@ impl Comparison<'_> {
     }
 
     /// Returns the services that unfinished deployments have changed since the last one that worked.
-    fn unproven(&self) -> BTreeSet<&str> {
-        let row = self.state.stack(self.stack).filter(|_| !self.is_rollback);
+    fn unproven_services(&self) -> BTreeSet<&str> {
+        if self.is_rollback {
+            return BTreeSet::new();
+        }
+        let row = self.state.stack(self.stack);
         let since = row.into_iter().flat_map(|row| row.revisions.iter().rev());
         since
             .take_while(|revision| revision.status != RevisionStatus::Deployed)
@@ -181,14 +193,22 @@ impl Comparison<'_> {
             .collect()
     }
 
-    fn service(&self, service: &ReleaseService, difference: &mut Difference) -> PlannedChange {
+    /// Returns what happens to one service of the release, and adds the notes on it.
+    fn service_change(
+        &self,
+        service: &ReleaseService,
+        difference: &mut Difference,
+    ) -> PlannedChange {
         let mut spec = release::resolved(self.state, service, self.target, self.is_rollback);
         let existing = self.state.service_named(&spec.name);
-        if let Some(replaced) = existing.filter(|one| {
-            self.is_rollback
-                && (one.spec.task != spec.task
-                    || one.rollout.iter().any(|open| !open.state.is_over()))
-        }) {
+        if self.is_rollback
+            && let Some(replaced) = existing
+            && (replaced.spec.task != spec.task
+                || replaced
+                    .rollout
+                    .iter()
+                    .any(|rollout| !rollout.state.is_over()))
+        {
             spec = crate::services::task_steps::with_smaller_budget(self.state, spec, replaced);
         }
         let is_skipped = self.is_rollback && spec.mode.is_job() && spec.runs.schedule().is_none();
@@ -197,7 +217,7 @@ impl Comparison<'_> {
             Some(existing) if is_skipped && existing.spec == spec => Operation::Keep,
             _ if is_skipped => Operation::Restore,
             None => Operation::Create,
-            Some(existing) => self.operation(existing, &spec, &mut difference.notes),
+            Some(existing) => self.operation_on_existing(existing, &spec, &mut difference.notes),
         };
         if is_skipped && !service.is_unfinished {
             difference.schedule.skipped_jobs.push(spec.name.clone());
@@ -230,7 +250,8 @@ impl Comparison<'_> {
             && tasks().all(|task| task.status.state.is_final())
     }
 
-    fn operation(
+    /// Returns what it takes to give an existing service this spec.
+    fn operation_on_existing(
         &self,
         existing: &Service,
         spec: &ServiceSpec,
@@ -253,11 +274,11 @@ impl Comparison<'_> {
                 && existing
                     .rollout
                     .as_ref()
-                    .is_some_and(|one| one.state.is_rollback())
+                    .is_some_and(|rollout| rollout.state.is_rollback())
             {
                 return Operation::Update;
             }
-            let hold = existing.rollout.as_ref().and_then(|one| one.hold);
+            let hold = existing.rollout.as_ref().and_then(|rollout| rollout.hold);
             let note = if hold == Some(muster_types::rollout::PauseReason::Canary) {
                 PlanNote::CanariesWait
             } else {
@@ -285,20 +306,21 @@ impl Comparison<'_> {
         }
     }
 
-    /// Services outside the stack follow new content, as they do after `secret update`.
-    fn other_services(&self, difference: &mut Difference) {
-        let is_other = |service: &&Service| {
+    /// Adds steps for the services outside the stack that mount its secrets or configs. They follow new content, as
+    /// they do after `secret update`.
+    fn schedule_outside_services(&self, difference: &mut Difference) {
+        let is_outside_stack = |service: &&Service| {
             service.run.is_none()
                 && !service.spec.task.container.files.is_empty()
                 && owner(&service.spec.labels) != Some(self.stack)
         };
         let latest = self.state.stack(self.stack).and_then(|row| row.latest());
-        let continues =
-            !self.is_rollback && latest.is_some_and(|one| one.status == RevisionStatus::Failed);
-        for service in self.state.services().filter(is_other) {
+        let follows_failure = !self.is_rollback
+            && latest.is_some_and(|revision| revision.status == RevisionStatus::Failed);
+        for service in self.state.services().filter(is_outside_stack) {
             let spec = release::repinned(&service.spec, self.target);
             // A service that has rolled back from the present content would fail with it again.
-            let is_new = continues || spec != release::repinned(&service.spec, self.current);
+            let is_new = follows_failure || spec != release::repinned(&service.spec, self.current);
             if is_new && spec != service.spec {
                 let change = PlannedChange::of_service(Some(&service.spec), spec);
                 difference.add(change, StepAction::RepinService);
@@ -306,7 +328,7 @@ impl Comparison<'_> {
         }
     }
 
-    fn removals(&self, difference: &mut Difference, vacated: &BTreeSet<&str>) {
+    fn schedule_removals(&self, difference: &mut Difference, vacated: &BTreeSet<&str>) {
         let mut remove = |kind, name: &str, action| {
             difference.add(PlannedChange::new(kind, name, Operation::Remove), action);
         };

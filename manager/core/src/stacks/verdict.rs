@@ -1,4 +1,7 @@
-//! Decides whether a running step has finished. A service is judged as for a user who waits for it.
+//! Decides whether a running step of a deployment has succeeded or failed.
+//!
+//! The driver keeps a [`StepMonitor`] for each step. A service is judged by the same [`ServiceJudge`] as for a user who
+//! waits for it. Monitors are not replicated, so a new leader starts their timers again.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -82,29 +85,8 @@ impl StepMonitor {
         change: &ServiceChange,
     ) -> Option<StepEvent> {
         let tasks: Vec<&Task> = view.state.tasks_of_service(id).collect();
-        let is_on = |task: &Task, state| {
-            task.node_id
-                .is_some_and(|node| view.liveness.of(node) == state)
-        };
         if step.action == StepAction::VacateService {
-            let may_run = |task: &Task| {
-                task.node_id.is_some()
-                    && !task.status.state.is_final()
-                    && !is_on(task, NodeState::Down)
-            };
-            let Some(stopping) = tasks.iter().copied().find(|task| may_run(task)) else {
-                return Some(StepEvent::Done);
-            };
-            let deadline = UpdateConfig::PROGRESS_DEADLINE
-                .saturating_add(stopping.template.spec.container.stop_grace_period);
-            return (self.age(view.elapsed) >= deadline).then(|| {
-                let detail = format!("{} does not stop", stopping.name());
-                failed(StepFailure::new(
-                    &step.name,
-                    FailureReason::DeadlineExceeded,
-                    detail,
-                ))
-            });
+            return self.vacate_verdict(view, step, &tasks);
         }
         let Some(service) = view.state.service(id) else {
             return Some(failed(StepFailure::new(
@@ -128,7 +110,7 @@ impl StepMonitor {
         // A node that this leader has not seen yet may have been lost with the last leader, or may take a task.
         let is_unconfirmed = tasks
             .iter()
-            .any(|task| task.is_active() && is_on(task, NodeState::Unknown));
+            .any(|task| task.is_active() && is_on_node(view, task, NodeState::Unknown));
         let is_blocked = self.is_blocked(view, service, &tasks);
         // A sidecar's task has started before this step, and has proven nothing yet.
         let is_resumed = self.is_resumed || service.spec.task.network_owner().is_some();
@@ -151,11 +133,14 @@ impl StepMonitor {
             .as_ref()
             .is_some_and(|rollout| rollout.hold == Some(PauseReason::Failure));
         let is_awaited_in_vain = has_failed && step.action == StepAction::AwaitService;
-        match is_awaited_in_vain
-            .then_some(ServiceOutcome::RolloutFailed)
-            .or(progress.outcome)
-            .or(is_blocked.then_some(ServiceOutcome::Blocked))
-        {
+        let outcome = if is_awaited_in_vain {
+            Some(ServiceOutcome::RolloutFailed)
+        } else if progress.outcome.is_none() && is_blocked {
+            Some(ServiceOutcome::Blocked)
+        } else {
+            progress.outcome
+        };
+        match outcome {
             _ if is_unconfirmed => None,
             Some(outcome) if outcome.is_success() => {
                 self.known_failures = failed_tasks(view.state, service)
@@ -163,7 +148,7 @@ impl StepMonitor {
                     .collect();
                 Some(StepEvent::Done)
             }
-            Some(outcome) => Some(failed(failure(
+            Some(outcome) => Some(failed(step_failure(
                 view.state,
                 service,
                 &progress,
@@ -171,26 +156,53 @@ impl StepMonitor {
             ))),
             None => self
                 .is_overdue(service, &progress, view.elapsed)
-                .then(|| failed(failure(view.state, service, &progress, None))),
+                .then(|| failed(step_failure(view.state, service, &progress, None))),
         }
     }
 
-    /// Judges a step that is done once more if a task of its service has failed since. Returns `None` until the
-    /// service is stable again, or has failed for good. Tasks that have lost their node are no failure here.
+    /// Judges a step that waits until the `tasks` of a removed service have stopped.
+    fn vacate_verdict(
+        &self,
+        view: &StepView<'_>,
+        step: &DeploymentStep,
+        tasks: &[&Task],
+    ) -> Option<StepEvent> {
+        let stopping = tasks.iter().find(|task| {
+            task.node_id.is_some()
+                && !task.status.state.is_final()
+                && !is_on_node(view, task, NodeState::Down)
+        });
+        let Some(stopping) = stopping else {
+            return Some(StepEvent::Done);
+        };
+        let grace_period = stopping.template.spec.container.stop_grace_period;
+        if self.age(view.elapsed) < UpdateConfig::PROGRESS_DEADLINE.saturating_add(grace_period) {
+            return None;
+        }
+        let detail = format!("{} does not stop", stopping.name());
+        Some(failed(StepFailure::new(
+            &step.name,
+            FailureReason::DeadlineExceeded,
+            detail,
+        )))
+    }
+
+    /// Judges a finished step again if a task of its service has failed since. Returns `None` until the service is
+    /// stable again, or has failed for good. Tasks that have lost their node are no failure here.
     ///
-    /// A new leader does not know when the step was done, and counts the failures since the deployment `began`.
+    /// A new leader does not know when the step finished, so it counts the failures since the deployment `began`.
     pub(super) fn confirm(
         &mut self,
         view: &StepView<'_>,
         step: &DeploymentStep,
         began: Timestamp,
     ) -> Option<Result<(), StepFailure>> {
-        let is_new =
+        let is_new_failure =
             |task: &Task| task.status.at >= began && !self.known_failures.contains(&task.id);
         let is_in_doubt = |service: &&Service| {
             !self.is_confirmed
                 && is_rolled_out_by(step, service)
-                && (self.recheck.is_some() || failed_tasks(view.state, service).any(is_new))
+                && (self.recheck.is_some() || failed_tasks(view.state, service).any(is_new_failure))
         };
         let Some(service) = view.state.service_named(&step.name).filter(is_in_doubt) else {
             return Some(Ok(()));
@@ -207,14 +219,14 @@ impl StepMonitor {
         let (since, recheck) = self
             .recheck
             .get_or_insert_with(|| (view.elapsed, Box::new(Self::new(step, view.elapsed))));
-        let is_enough = view.elapsed >= *since + RECHECK_MAX
+        let is_stable_enough = view.elapsed >= *since + RECHECK_MAX
             && summary(view.state, service, view.down).is_ready();
         match recheck.verdict(view, step, service.id, &change) {
             Some(StepEvent::Failed(failure)) if failure.reason != FailureReason::NoNode => {
                 Some(Err(*failure))
             }
-            None if !is_enough => None,
-            // Services that fail now and then must not hold the deployment in turns.
+            None if !is_stable_enough => None,
+            // Confirm for good. Otherwise services that fail now and then could hold up the deployment in turns.
             Some(_) | None => {
                 self.is_confirmed = true;
                 Some(Ok(()))
@@ -222,8 +234,8 @@ impl StepMonitor {
         }
     }
 
-    /// Returns whether no node has taken the tasks of an update for as long as those of a new service may wait. A task
-    /// that stops may make room.
+    /// Returns whether the tasks of an update have found no node for [`BLOCKED_MAX`]. The time does not count while a
+    /// task is stopping, because that may make room.
     fn is_blocked(&mut self, view: &StepView<'_>, service: &Service, tasks: &[&Task]) -> bool {
         let is_updating = service
             .rollout
@@ -235,7 +247,7 @@ impl StepMonitor {
         };
         if !is_updating
             || tasks.iter().any(is_stopping)
-            || refused_task(view.state, service).is_none()
+            || unplaceable_task(view.state, service).is_none()
         {
             self.blocked_since = None;
             return false;
@@ -244,8 +256,9 @@ impl StepMonitor {
         view.elapsed.saturating_sub(since) >= BLOCKED_MAX
     }
 
-    /// A rollout has its own deadline, and a job may run for any time. This deadline is for new tasks that
-    /// neither become ready nor fail.
+    /// Returns whether new tasks have neither become ready nor failed within the service's progress deadline.
+    ///
+    /// That deadline does not apply to a rollout, which has its own, or to a job, which may run for any time.
     fn is_overdue(
         &mut self,
         service: &Service,
@@ -273,6 +286,12 @@ impl StepMonitor {
     }
 }
 
+/// Returns whether the task has a node, and that node is in this state.
+fn is_on_node(view: &StepView<'_>, task: &Task, node_state: NodeState) -> bool {
+    task.node_id
+        .is_some_and(|node| view.liveness.of(node) == node_state)
+}
+
 /// Returns whether the step has brought the service to a version whose tasks are all to keep running.
 fn is_rolled_out_by(step: &DeploymentStep, service: &Service) -> bool {
     let is_changed = matches!(
@@ -288,7 +307,8 @@ fn is_rolled_out_by(step: &DeploymentStep, service: &Service) -> bool {
             .is_none_or(crate::services::predicates::is_over)
 }
 
-/// Returns the failed tasks of the service's present version. An exit with 0 before a chosen delay is a periodic run.
+/// Returns the failed tasks of the service's present version. A task that exits with 0 and has a restart delay is a
+/// periodic run, and no failure.
 fn failed_tasks<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = &'a Task> {
     state.tasks_of_service(service.id).filter(|task| {
         let state = task.status.state;
@@ -307,21 +327,20 @@ fn predates_owner(state: &State, sidecar: &Task) -> bool {
         .spec
         .network_owner()
         .and_then(|name| state.service_named(name));
-    owner.is_some_and(|owner| {
-        let is_shared = |task: &Task| {
-            task.slot.can_have_sidecars()
-                && task.is_active()
-                && task.node_id == sidecar.node_id
-                && task.fence <= sidecar.fence
-        };
-        sidecar.is_active()
-            && sidecar.status.state == TaskState::Running
-            && !state.tasks_of_service(owner.id).any(is_shared)
-    })
+    let Some(owner) = owner else {
+        return false;
+    };
+    let is_in_owners_network = state.tasks_of_service(owner.id).any(|task| {
+        task.slot.can_have_sidecars()
+            && task.is_active()
+            && task.node_id == sidecar.node_id
+            && task.fence <= sidecar.fence
+    });
+    sidecar.is_active() && sidecar.status.state == TaskState::Running && !is_in_owners_network
 }
 
 /// Returns a task of the new version, or of its `before_update`, that no node takes.
-fn refused_task<'a>(state: &'a State, service: &Service) -> Option<&'a Task> {
+fn unplaceable_task<'a>(state: &'a State, service: &Service) -> Option<&'a Task> {
     let ids = crate::services::runs::present_hook(state, service)
         .into_iter()
         .chain([service.id]);
@@ -333,16 +352,16 @@ fn failed(failure: StepFailure) -> StepEvent {
     StepEvent::Failed(Box::new(failure))
 }
 
-/// Collects the evidence. `outcome` is `None` if the deadline has passed.
-fn failure(
+/// Describes why the step of a service has failed. `outcome` is `None` if the deadline has passed.
+fn step_failure(
     state: &State,
     service: &Service,
     progress: &ServiceProgress,
     outcome: Option<ServiceOutcome>,
 ) -> StepFailure {
     let name = &service.spec.name;
-    if let (Some(ServiceOutcome::RolloutFailed), Some(rollout)) =
-        (outcome, service.rollout.as_deref())
+    if matches!(outcome, Some(ServiceOutcome::RolloutFailed))
+        && let Some(rollout) = service.rollout.as_deref()
     {
         let reason = if rollout.state == RolloutState::Paused {
             FailureReason::RolloutPaused
@@ -360,12 +379,13 @@ fn failure(
         Some(_) if service.run.is_some() => FailureReason::JobFailed,
         Some(_) => FailureReason::TasksFail,
     };
-    let open = || {
+    let unfinished_slots = || {
         let slots = progress.slots.iter();
         slots.filter(|slot| !matches!(slot.phase, SlotPhase::Running | SlotPhase::Complete))
     };
-    let pending = refused_task(state, service)
-        .or_else(|| open().find_map(|slot| state.task(slot.task?).filter(|task| task.is_active())));
+    let pending = unplaceable_task(state, service).or_else(|| {
+        unfinished_slots().find_map(|slot| state.task(slot.task?).filter(|task| task.is_active()))
+    });
     let detail = match (reason, pending) {
         (FailureReason::NoNode, None) => "no node is active and meets its constraints".to_owned(),
         (FailureReason::NoNode | FailureReason::DeadlineExceeded, Some(task)) => {
@@ -374,7 +394,7 @@ fn failure(
         }
         (_, _) => String::new(),
     };
-    let task = open().find_map(|slot| state.task(slot.last_failure?));
+    let task = unfinished_slots().find_map(|slot| state.task(slot.last_failure?));
     StepFailure {
         task: task.map(|task| RolloutFailure {
             task_id: task.id,

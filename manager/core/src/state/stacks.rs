@@ -1,4 +1,6 @@
 //! The table of stacks, and releases that are being uploaded.
+//!
+//! A release that does not fit into one log entry is uploaded in parts, before the command that deploys it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -41,7 +43,7 @@ impl Stacks {
 }
 
 impl State {
-    /// Returns `None` also for a stack that the managers have never deployed.
+    /// Returns `None` if the managers have never deployed the stack, even if objects have its label.
     #[must_use]
     pub fn stack(&self, name: &str) -> Option<&Stack> {
         self.stacks.rows.get(name).map(Arc::as_ref)

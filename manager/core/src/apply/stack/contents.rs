@@ -1,5 +1,6 @@
-//! The content of a stack's secrets and configs. The stack keeps it for as long as a revision uses it, because
-//! the table of files drops it with its last user.
+//! Keeps the content of a stack's secrets and configs for as long as one of its revisions uses it.
+//!
+//! The table of files drops content with its last user, so a rollback takes it from the stack's row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +45,8 @@ pub(super) fn update(state: &State, row: &mut Stack, parts: &[ReleasePart]) {
                     .insert(pin.revision, content.clone());
             }
         }
-        let all = contents.values().flat_map(BTreeMap::values);
-        let bytes: usize = all.map(|content| content.bytes().len()).sum();
+        let all_contents = contents.values().flat_map(BTreeMap::values);
+        let bytes: usize = all_contents.map(|content| content.bytes().len()).sum();
         let rotated = contents.keys().filter_map(|id| {
             let since = state.file(*id).and_then(|file| file.rotated);
             Some((*id, since.or_else(|| row.rotated.get(id).copied())?))
@@ -60,12 +61,12 @@ pub(super) fn update(state: &State, row: &mut Stack, parts: &[ReleasePart]) {
 
 /// Returns the revisions of the release's own files that it uses.
 fn pins(release: &Release) -> BTreeSet<FilePin> {
-    let own: BTreeSet<FileId> = release.files.iter().map(|file| file.pin.file_id).collect();
+    let file_ids: BTreeSet<FileId> = release.files.iter().map(|file| file.pin.file_id).collect();
     let services = release.services.values();
     let mounts = services.flat_map(|service| &service.spec.task.container.files);
     let mounted = mounts
         .filter_map(|mount| mount.pin)
-        .filter(|pin| own.contains(&pin.file_id));
+        .filter(|pin| file_ids.contains(&pin.file_id));
     release
         .files
         .iter()
@@ -121,8 +122,8 @@ pub(super) fn put_file(
         .and_then(BTreeMap::last_key_value);
     let last = last.map_or(pin.revision, |(last, _)| *last);
     after.next = after.next.max(Revision(last.0.saturating_add(1)));
-    after.restored =
-        Some(pin.revision).filter(|revision| revision.0.saturating_add(1) != after.next.0);
+    let is_highest = pin.revision.0.saturating_add(1) == after.next.0;
+    after.restored = if is_highest { None } else { Some(pin.revision) };
     after.spec = spec.clone();
     after.version = stamp.version();
     after.updated_at = stamp.at;
@@ -147,8 +148,9 @@ pub(super) fn restore_revisions(state: &mut State, stack: &str, spec: &ServiceSp
         if let Some((file, content)) = file.zip(content) {
             let mut after = file.clone();
             after.revisions.insert(pin.revision, content.clone());
-            after.restored =
-                Some(file.newest()).filter(|newest| after.revisions.keys().any(|one| one > newest));
+            let newest = file.newest();
+            let has_higher = after.revisions.keys().any(|revision| *revision > newest);
+            after.restored = has_higher.then_some(newest);
             state.files.put(after);
         }
     }

@@ -1,4 +1,7 @@
-//! Steps of a deployment. The command that starts a step changes its object and the step's state together.
+//! Applies the events of a deployment's steps.
+//!
+//! The command that starts a step changes its object and the step's state together, so no leader starts a step twice.
+//! If the change is rejected, the command still succeeds, and the step fails.
 
 use std::sync::Arc;
 
@@ -88,6 +91,7 @@ pub(crate) fn is_held_by_tasks(state: &State, step: &DeploymentStep) -> bool {
     )
 }
 
+/// What it takes to start one step.
 struct StepRun<'a> {
     stamp: EntryStamp,
     stack: &'a str,
@@ -98,7 +102,8 @@ struct StepRun<'a> {
 }
 
 impl StepRun<'_> {
-    /// An object that is gone already needs no removal. One that has left the stack is not touched.
+    /// Makes the step's change, and returns its next state. An object that is gone already needs no removal, and one
+    /// that has left the stack is not touched.
     fn start(
         &self,
         state: &mut State,
@@ -107,12 +112,12 @@ impl StepRun<'_> {
         let name = &self.step.name;
         let action = self.step.action;
         let existing = state.service_named(name).cloned();
-        if let Some(other) = existing.as_ref().filter(|service| {
+        if let Some(foreign) = existing.as_ref().filter(|service| {
             action.changes_own_service() && owner(&service.spec.labels) != Some(self.stack)
         }) {
             return Err(Rejection::NameTaken {
                 name: name.clone(),
-                id: other.id,
+                id: foreign.id,
             });
         }
         match (action, existing) {
@@ -176,6 +181,7 @@ impl StepRun<'_> {
         Ok(StepState::Done)
     }
 
+    /// Creates or updates the step's service, and returns the step's next state.
     fn put(
         &self,
         state: &mut State,
@@ -241,7 +247,7 @@ impl StepRun<'_> {
         Ok(next)
     }
 
-    /// Takes the release's routes from the services that it prunes. They serve them until their successors are ready.
+    /// Takes the release's routes from the services that it prunes. Those serve them until their successors are ready.
     fn free_routes(
         &self,
         state: &mut State,
@@ -266,7 +272,7 @@ impl StepRun<'_> {
                 self.target
                     .services
                     .values()
-                    .all(|one| counterpart(&one.spec, route).is_none())
+                    .all(|wanted| counterpart(&wanted.spec, route).is_none())
             });
             if let Some(after) = service::updated(state, self.stamp, &before, &spec)? {
                 touched.service(Some(&before), Some(&after));
@@ -276,6 +282,7 @@ impl StepRun<'_> {
         Ok(())
     }
 
+    /// Returns the state of a step that waits for `service`, with what the driver needs to judge the change.
     fn running(&self, service: &Service, before: Option<&Service>) -> StepState {
         let rollout = before.and_then(|before| before.rollout.as_deref());
         let change = ServiceChange {

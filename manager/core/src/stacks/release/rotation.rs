@@ -1,4 +1,6 @@
-//! A rollback keeps the content that `secret update` has given a secret, because the earlier one may have leaked.
+//! Keeps a rollback from restoring a secret's content that `secret update` has replaced.
+//!
+//! The earlier content may have leaked, so it returns only if the user asks for it with `--restore-secrets`.
 
 use std::sync::Arc;
 
@@ -51,19 +53,20 @@ pub(crate) fn with_secrets(release: &Arc<Release>, kept: &[ReleaseFile]) -> Arc<
     for secret in kept {
         let release = Arc::make_mut(&mut release);
         let id = secret.pin.file_id;
-        let files = release.files.iter_mut();
-        files
-            .filter(|file| file.pin.file_id == id)
-            .for_each(|file| file.pin = secret.pin);
+        for file in &mut release.files {
+            if file.pin.file_id == id {
+                file.pin = secret.pin;
+            }
+        }
         for service in release.services.values_mut() {
             if service.spec.mode.is_job() && service.spec.runs.schedule().is_none() {
                 continue;
             }
-            let mounts = Arc::make_mut(service).spec.task.container.files.iter_mut();
-            mounts
-                .filter_map(|mount| mount.pin.as_mut())
-                .filter(|pin| pin.file_id == id)
-                .for_each(|pin| *pin = secret.pin);
+            for mount in &mut Arc::make_mut(service).spec.task.container.files {
+                if mount.pin.is_some_and(|pin| pin.file_id == id) {
+                    mount.pin = Some(secret.pin);
+                }
+            }
         }
     }
     release
