@@ -1,4 +1,8 @@
-//! Decides what a name of the cluster's images stands for, which images stay, and which nodes hold them.
+//! The images that the cluster keeps itself, apart from any registry.
+//!
+//! This module decides which image a name stands for, which images services and backups need, and which nodes should
+//! hold them. It reads only the state's list of images, which has the oldest first. So the last entry with a name is
+//! the image that the name stands for.
 
 pub mod cleanup;
 pub mod unused;
@@ -30,16 +34,15 @@ pub(crate) const UNTAGGED: &str = "<none>";
 pub fn named<'a>(state: &'a State, name: &str) -> Option<&'a ClusterImage> {
     let tag = pin::full_tag(name);
     let digest = name.split_once('@').map(|(_, digest)| digest);
-    state.images().iter().rfind(|image| {
-        digest.map_or(image.name == tag, |digest| {
-            image.digest == digest
-                && tag
-                    .rsplit_once(':')
-                    .is_some_and(|(repository, _)| repository == image.repository())
-        })
-    })
+    let mut images = state.images().iter();
+    let Some(digest) = digest else {
+        return images.rfind(|image| image.name == tag);
+    };
+    let (repository, _) = tag.rsplit_once(':')?;
+    images.rfind(|image| image.digest == digest && repository == image.repository())
 }
 
+/// Resolves a name to one of the cluster's images, with the platforms that it has.
 #[must_use]
 pub fn resolve(state: &State, name: &str) -> Option<Resolution> {
     named(state, name).map(|image| Resolution {
@@ -63,11 +66,12 @@ pub fn rolled_back_in<'a>(
         .filter_map(|spec| Some((rolled_back(state, spec)?, spec)))
 }
 
-/// Returns the image of the service's name if a revision has run it since its push, and the service was taken off it.
+/// Returns the pushed image with the name of the service's image, if the service was rolled back from it. That is the
+/// case if a revision has run the image since its push, and the service no longer does.
 #[must_use]
 pub fn rolled_back<'a>(state: &'a State, service: &ServiceSpec) -> Option<&'a ClusterImage> {
     let image = named(state, &service.task.container.image)?;
-    let has_it = |spec: &ServiceSpec| digest_in(&spec.task) == Some(&image.digest);
+    let runs_image = |spec: &ServiceSpec| cluster_digest(&spec.task) == Some(&image.digest);
     let stack = state.stack(owner(&service.labels)?)?;
     let is_recorded = stack.rolled_back.get(&image.digest) == Some(&image.pushed_at);
     let has_run = stack.revisions.iter().any(|revision| {
@@ -76,20 +80,21 @@ pub fn rolled_back<'a>(state: &'a State, service: &ServiceSpec) -> Option<&'a Cl
         let earlier = revision.release.services.get(&service.name);
         was_wanted.contains(&revision.status)
             && revision.created_at >= image.pushed_at
-            && earlier.is_some_and(|earlier| has_it(&earlier.spec))
+            && earlier.is_some_and(|earlier| runs_image(&earlier.spec))
     });
-    ((is_recorded || has_run) && !has_it(service)).then_some(image)
+    ((is_recorded || has_run) && !runs_image(service)).then_some(image)
 }
 
 /// Returns the time of the last push of the image that the task runs.
 #[must_use]
 pub fn pushed_at(state: &State, task: &TaskSpec) -> Option<Timestamp> {
-    let digest = digest_in(task)?;
+    let digest = cluster_digest(task)?;
     let image = state.images().iter().rfind(|image| image.digest == digest);
     image.map(|image| image.pushed_at)
 }
 
-fn digest_in(task: &TaskSpec) -> Option<&str> {
+/// Returns the digest that the task is pinned to, if it is one of the cluster's images.
+fn cluster_digest(task: &TaskSpec) -> Option<&str> {
     match task.container.pin.as_ref()? {
         ImagePin::Cluster(digest) => Some(digest),
         ImagePin::Digest(_) | ImagePin::LocalId(_) => None,
@@ -117,17 +122,20 @@ pub(crate) fn kept_for<'a>(state: &'a State, task: &'a TaskSpec) -> Option<&'a s
 pub(crate) fn has_source(state: &State, down: &BTreeSet<NodeId>, task: &TaskSpec) -> bool {
     let is_up = |node: &NodeId| state.node(*node).is_some() && !down.contains(node);
     // A digest can also be that of a local image. Only a registry that has responded names the platforms.
-    matches!(task.container.pin, Some(ImagePin::Digest(_)))
-        && !task.placement.platforms.is_empty()
-        && !has_registry_of(state, task)
-        || kept_for(state, task).is_some_and(|digest| {
-            let mut images = state.images().iter();
-            images.any(|image| image.digest == digest && image.holders.iter().any(is_up))
-        })
+    let is_in_registry = matches!(task.container.pin, Some(ImagePin::Digest(_)))
+        && !task.placement.platforms.is_empty();
+    if is_in_registry && !has_local_registry(state, task) {
+        return true;
+    }
+    let Some(digest) = kept_for(state, task) else {
+        return false;
+    };
+    let mut images = state.images().iter();
+    images.any(|image| image.digest == digest && image.holders.iter().any(is_up))
 }
 
 /// Returns whether the image's registry runs on the cluster's own hosts, so it may be lost with one of them.
-fn has_registry_of(state: &State, task: &TaskSpec) -> bool {
+fn has_local_registry(state: &State, task: &TaskSpec) -> bool {
     fn host(address: &str) -> &str {
         address.rsplit_once(':').map_or(address, |(host, _)| host)
     }
@@ -139,7 +147,11 @@ fn has_registry_of(state: &State, task: &TaskSpec) -> bool {
     name == "localhost"
         || name.starts_with("127.")
         || state.nodes().any(|node| {
-            host(&node.address) == name || node.description.iter().any(|own| own.hostname == name)
+            host(&node.address) == name
+                || node
+                    .description
+                    .iter()
+                    .any(|description| description.hostname == name)
         })
         || routes.any(|route| route.host == name)
 }
@@ -176,8 +188,8 @@ pub fn users(state: &State) -> BTreeMap<&str, BTreeSet<&str>> {
     users
 }
 
-/// Returns what services run now, or after one rollback.
-fn restorable(state: &State) -> impl Iterator<Item = &TaskSpec> {
+/// Returns the task specs that services run now, or would run after one rollback.
+fn restorable_tasks(state: &State) -> impl Iterator<Item = &TaskSpec> {
     let present = state.services().map(|service| &service.spec);
     let specs = present.chain(crate::volumes::removal::rollback_specs(state));
     specs.map(|spec| &spec.task)
@@ -198,7 +210,7 @@ pub struct EngineImage {
 }
 
 impl EngineImage {
-    /// Returns the name of the cluster's copy. It has no tag, so it wins over no registry and no later load.
+    /// Returns the name of the cluster's copy. It has no tag, so it never hides a registry's image or a later load.
     #[must_use]
     pub fn name_of_copy(&self) -> String {
         let tag = pin::full_tag(&self.name);
@@ -221,7 +233,7 @@ pub fn in_engines(state: &State) -> Vec<EngineImage> {
         copies.any(|image| image.holders.iter().any(|node| state.node(*node).is_some()))
     };
     let mut images = BTreeMap::new();
-    for task in restorable(state).filter(|task| digest_in(task).is_none()) {
+    for task in restorable_tasks(state).filter(|task| cluster_digest(task).is_none()) {
         let key = key(task);
         if !is_held(&key) {
             images.entry(key).or_insert_with(|| EngineImage {
@@ -252,14 +264,14 @@ pub fn in_engines(state: &State) -> Vec<EngineImage> {
 /// Returns whether the cluster has other blobs under the image's digest. Services of any stack may run those.
 #[must_use]
 pub fn is_contradicted(state: &State, image: &ClusterImage) -> bool {
-    let mut known = state.images().iter();
-    known.any(|known| known.digest == image.digest && known.variants != image.variants)
+    let mut images = state.images().iter();
+    images.any(|stored| stored.digest == image.digest && stored.variants != image.variants)
 }
 
 /// Returns the images that a backup of the state includes.
 #[must_use]
 pub fn needed(state: &State) -> Vec<&ClusterImage> {
-    let mut digests: BTreeSet<_> = restorable(state)
+    let mut digests: BTreeSet<_> = restorable_tasks(state)
         .filter_map(|task| kept_for(state, task))
         .collect();
     let images = state.images().iter().rev();
@@ -268,13 +280,16 @@ pub fn needed(state: &State) -> Vec<&ClusterImage> {
         .collect()
 }
 
-/// Returns the nodes that are up, with the best holder first. Those of the same repository have most layers.
+/// Returns the nodes that are up, with the best holder for the image first.
+///
+/// The present holders come first, and drained nodes last among the others. Then the holders of the repository's latest
+/// image are preferred, because they have most layers, and then managers.
 #[must_use]
 pub fn candidates(state: &State, down: &BTreeSet<NodeId>, image: &ClusterImage) -> Vec<NodeId> {
     let related = state
         .images()
         .iter()
-        .rfind(|other| other.repository() == image.repository());
+        .rfind(|related_image| related_image.repository() == image.repository());
     let mut nodes: Vec<_> = state
         .nodes()
         .filter(|node| !down.contains(&node.id))
@@ -283,7 +298,7 @@ pub fn candidates(state: &State, down: &BTreeSet<NodeId>, image: &ClusterImage) 
         (
             !image.holders.contains(&node.id),
             node.spec.availability == Availability::Drain,
-            related.is_none_or(|other| !other.holders.contains(&node.id)),
+            related.is_none_or(|related_image| !related_image.holders.contains(&node.id)),
             node.spec.role != Role::Manager,
             node.id,
         )
@@ -291,6 +306,26 @@ pub fn candidates(state: &State, down: &BTreeSet<NodeId>, image: &ClusterImage) 
     nodes.into_iter().map(|node| node.id).collect()
 }
 
+/// Returns whether the service needs one of the cluster's images, and its digest is not among those that are `held`.
+fn lacks_image(state: &State, service: &Service, held: &BTreeSet<&str>) -> bool {
+    let spec = &service.spec.task;
+    let Some(digest) = kept_for(state, spec) else {
+        return false;
+    };
+    if held.contains(digest) {
+        return false;
+    }
+    if cluster_digest(spec).is_some() {
+        return true;
+    }
+    // The engines may still have the original of a copy, so the copy is missed only while no task runs.
+    let has_running_task = state
+        .tasks_of_service(service.id)
+        .any(|task| task.status.state == TaskState::Running);
+    !has_running_task && state.tasks_of_service(service.id).any(Task::is_active)
+}
+
+/// Returns a problem for each service that needs one of the cluster's images while none of its holders is up.
 pub(crate) fn problems(state: &State, down: &BTreeSet<NodeId>) -> Vec<Problem> {
     let is_up = |node: &NodeId| state.node(*node).is_some() && !down.contains(node);
     let held: BTreeSet<_> = state
@@ -299,19 +334,9 @@ pub(crate) fn problems(state: &State, down: &BTreeSet<NodeId>) -> Vec<Problem> {
         .filter(|image| image.holders.iter().any(is_up))
         .map(|image| image.digest.as_str())
         .collect();
-    let is_unavailable = |service: &&Service| {
-        let task = &service.spec.task;
-        // The engines may still have the original of a copy.
-        let is_wanted = digest_in(task).is_some()
-            || state
-                .tasks_of_service(service.id)
-                .all(|task| task.status.state != TaskState::Running)
-                && state.tasks_of_service(service.id).any(Task::is_active);
-        is_wanted && kept_for(state, task).is_some_and(|digest| !held.contains(digest))
-    };
     state
         .services()
-        .filter(is_unavailable)
+        .filter(|service| lacks_image(state, service, &held))
         .map(|service| &service.spec)
         .map(|spec| Problem {
             stack: owner(&spec.labels).map(str::to_owned),

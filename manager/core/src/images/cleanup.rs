@@ -34,21 +34,27 @@ pub fn needed_images(state: &State) -> BTreeSet<String> {
 /// that has given up.
 #[must_use]
 pub fn old_tasks(state: &State, node: NodeId, now: Timestamp, retention: Duration) -> Vec<TaskId> {
+    let tasks = state.tasks_of_node(node);
+    tasks
+        .filter(|task| is_old(state, task, now, retention))
+        .map(|task| task.id)
+        .collect()
+}
+
+fn is_old(state: &State, task: &Task, now: Timestamp, retention: Duration) -> bool {
+    if !task.status.state.is_final() || task.status.removed || now.since(task.status.at) < retention
+    {
+        return false;
+    }
     // The logs of a schedule's last runs stay, however rare those are.
-    let is_old = |task: &&Task| {
-        task.status.state.is_final()
-            && !task.status.removed
-            && (retention.is_zero()
-                || state
-                    .service(task.service_id)
-                    .is_none_or(|service| service.schedule().is_none()))
-            && now.since(task.status.at) >= retention
-            && state
-                .tasks_of_slot(task.service_id, task.slot)
-                .any(|other| other.created_at > task.created_at)
-    };
-    let tasks = state.tasks_of_node(node).filter(is_old);
-    tasks.map(|task| task.id).collect()
+    let service = state.service(task.service_id);
+    let is_scheduled = service.is_some_and(|service| service.schedule().is_some());
+    if is_scheduled && !retention.is_zero() {
+        return false;
+    }
+    state
+        .tasks_of_slot(task.service_id, task.slot)
+        .any(|successor| successor.created_at > task.created_at)
 }
 
 #[cfg(test)]

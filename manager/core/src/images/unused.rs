@@ -1,4 +1,6 @@
-//! Decides when the images go that no service or revision needs, such as those of a removed stack.
+//! Decides when to remove the images that no service or revision needs, such as those of a removed stack.
+//!
+//! An image that is in use is never removed. While any image of a name stays, the latest one of that name stays too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,13 +10,13 @@ use std::{
 
 use muster_types::{cluster_image::ClusterImage, task::TaskSpec};
 
-use super::{UNTAGGED, digest_in, users};
+use super::{UNTAGGED, cluster_digest, users};
 use crate::{command::PruneScope, state::State};
 
-/// The cluster may have the only copy, so this outlasts a holiday.
+/// Time for which an unused image stays. The cluster may have the only copy, so this outlasts a holiday.
 pub const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 
-/// Returns the images that remain.
+/// Returns the images that remain after pruning.
 #[must_use]
 pub fn pruned(state: &State, scope: PruneScope) -> Vec<ClusterImage> {
     let users = users(state);
@@ -29,41 +31,43 @@ pub fn pruned(state: &State, scope: PruneScope) -> Vec<ClusterImage> {
     }
     let latest: BTreeMap<&str, usize> = (state.images().iter().enumerate())
         .filter(|(_, image)| is_named(image))
-        .map(|(at, image)| (image.name.as_str(), at))
+        .map(|(index, image)| (image.name.as_str(), index))
         .collect();
-    let is_latest = |at: usize, image: &ClusterImage| latest.get(image.name.as_str()) == Some(&at);
-    let stays = |at: usize, image: &ClusterImage| match scope {
+    let is_latest =
+        |index: usize, image: &ClusterImage| latest.get(image.name.as_str()) == Some(&index);
+    let stays = |index: usize, image: &ClusterImage| match scope {
         _ if is_used(image) => true,
         PruneScope::Expired(now) => image
             .unused_since
             .is_some_and(|since| now.since(since) < KEPT_FOR),
-        PruneScope::Unnamed => is_latest(at, image),
+        PruneScope::Unnamed => is_latest(index, image),
         PruneScope::All => false,
     };
     let numbered = || images.iter().enumerate();
     let names: BTreeSet<&String> = numbered()
-        .filter(|(at, image)| stays(*at, image))
+        .filter(|(index, image)| stays(*index, image))
         .map(|(_, image)| &image.name)
         .collect();
     // A name must not fall back to an earlier image.
     numbered()
-        .filter(|(at, image)| {
-            stays(*at, image) || is_latest(*at, image) && names.contains(&image.name)
+        .filter(|(index, image)| {
+            stays(*index, image) || is_latest(*index, image) && names.contains(&image.name)
         })
         .map(|(_, image)| image.clone())
         .collect()
 }
 
-/// Starts the time of a removed service's image again. The service may have come and gone between two passes of the
-/// leader.
+/// Restarts the time for which the image of a removed service counts as unused. The service may have been created and
+/// removed between two passes of the leader.
 pub(crate) fn note_use(state: &mut State, task: &TaskSpec) {
-    let is_noted = |image: &ClusterImage| {
-        image.unused_since.is_some() && digest_in(task) == Some(&image.digest)
+    let is_marked_unused = |image: &ClusterImage| {
+        image.unused_since.is_some() && cluster_digest(task) == Some(&image.digest)
     };
-    if state.images().iter().any(is_noted) {
-        let images = Arc::make_mut(&mut state.images).iter_mut();
-        images
-            .filter(|image| is_noted(image))
-            .for_each(|image| image.unused_since = None);
+    if state.images().iter().any(is_marked_unused) {
+        for image in Arc::make_mut(&mut state.images).iter_mut() {
+            if is_marked_unused(image) {
+                image.unused_since = None;
+            }
+        }
     }
 }
