@@ -333,9 +333,9 @@ fn a_worker_can_be_promoted_after_its_upgrade() {
         cluster[host].restart_with(Path::new(binary()));
         cluster.wait_ready(0);
     }
-    let worker = cluster[1].ok(&["info", "--format", "{{.Cluster.NodeID}}"]);
+    let worker = cluster[1].node_id();
     wait::until("the cluster to know the worker's version", || {
-        let promoted = cluster[0].run(&["node", "promote", worker.trim()]);
+        let promoted = cluster[0].run(&["node", "promote", &worker]);
         if promoted.status.success() {
             Ok(())
         } else {
