@@ -86,7 +86,7 @@ fn only_becomes_read_only(state: &State, store: &BackupStore) -> bool {
 /// Adds and removes backup stores, manages their keys, and reads the backups in them.
 #[derive(Debug)]
 pub(in crate::api) struct BackupStores {
-    handle: Arc<Handle>,
+    pub(super) handle: Arc<Handle>,
 }
 
 impl BackupStores {
