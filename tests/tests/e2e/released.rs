@@ -329,7 +329,8 @@ fn settings_that_version_0_2_stored_as_labels_keep_working() {
 fn a_worker_can_be_promoted_after_its_upgrade() {
     let release = require!(ReleasedBinary::of(released::V0_3));
     let mut cluster = Cluster::local(release.path().to_str().expect("UTF-8"), &Engine::Sim, 1, 1);
-    for host in [1, 0] {
+    // The worker comes last, so no new session of the leader orders its renewal.
+    for host in [0, 1] {
         cluster[host].restart_with(Path::new(binary()));
         cluster.wait_ready(0);
     }

@@ -238,9 +238,10 @@ pub(super) fn certify(
         .certified_until
         .max(Some(good_until(certificate, validity)));
     node.certificate = Some(certificate.clone());
+    let has_other_format = node.log_format != log_format;
     node.log_format = log_format;
     node.updated_at = stamp.at;
-    if is_rotating {
+    if is_rotating || has_other_format {
         // The node is notified of whether it has to show this certificate.
         touched.nodes.insert(id);
     }
@@ -473,6 +474,13 @@ pub(super) fn describe(
         node.version = stamp.version();
         node.updated_at = stamp.at;
         touched.node(Some(&before), Some(node));
+        if before
+            .description
+            .is_some_and(|before| before.muster_version != description.muster_version)
+        {
+            // The node is ordered to report the log format of its new version.
+            touched.nodes.insert(id);
+        }
     }
     Ok(node.version)
 }
