@@ -184,8 +184,8 @@ impl Replica {
     /// Waits for a read index. After it, [`Replica::read`] sees every change that was acknowledged
     /// before the call, by whichever manager.
     ///
-    /// A cluster whose log has an old format is raised first. Planning, admission and sessions all begin here, so they
-    /// never see such a state.
+    /// A cluster whose log has an old format is raised first. The planner, admission and sessions all begin here, so
+    /// they never see such a state.
     pub async fn barrier(&self) -> Result<(), ProposeError> {
         self.read_index().await?;
         if self.has_old_format() {

@@ -4,15 +4,15 @@
 //! version that wrote it, which are in [`replay`]. A cluster can also still use an old format under version 0.3, which
 //! adopted format 16 only on demand.
 //!
-//! A leader proposes [`first_command`] before it plans or admits anything. So only `apply`, and the functions that it
-//! calls, ever act on a state of an old format.
+//! A leader proposes [`first_command`] before any other command, and before the planner runs or a request is admitted.
+//! So only `apply`, and the functions that it calls, need the rules of old formats.
 
 pub(crate) mod replay;
 
 use muster_types::node::Node;
 
 use crate::{
-    command::{Command, VolumeCommand},
+    command::{Command, ImageCommand, VolumeCommand},
     formats::PREVIOUS_LOG_FORMAT,
     state::State,
 };
@@ -35,7 +35,8 @@ pub fn first_command(state: &State) -> Option<Command> {
     } else if state.newest_entry < PINNED_VOLUMES_FORMAT {
         Some(Command::Volumes(VolumeCommand::Begin))
     } else {
-        Some(Command::AdoptFormat(PREVIOUS_LOG_FORMAT))
+        // A manager of version 0.3 whose disk is full stores only removals.
+        Some(ImageCommand::Remove { names: Vec::new() }.into())
     }
 }
 

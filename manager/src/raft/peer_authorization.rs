@@ -56,7 +56,7 @@ impl Dismissal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the manager at {address} runs a version of muster before 0.3, which this version cannot lead; upgrade it to \
-     version 0.3 or newer"
+     version 0.3 or newer, or to this version if it has got 0.3 since the cluster last had a leader"
 )]
 pub struct OutdatedManager {
     address: String,

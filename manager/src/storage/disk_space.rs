@@ -162,8 +162,8 @@ fn is_removal(command: &Command) -> bool {
                 | Command::RemoveFile { .. }
                 | Command::Stack(StackCommand::Forget { .. })
                 | Command::Volumes(VolumeCommand::Remove { .. })
-// One of these comes before any removal in a cluster of an old format.
-| Command::AdoptFormat(_) | Command::Volumes(VolumeCommand::Begin)
+// This comes before any removal in a cluster that has never pinned a volume.
+| Command::Volumes(VolumeCommand::Begin)
         ),
     }
 }

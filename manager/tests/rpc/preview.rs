@@ -54,6 +54,7 @@ async fn a_dry_run_adds_nothing_to_the_log() {
         id: web.id,
         version: web.version,
         spec: Some((&replicated("web", "app:2", 4)).into()),
+        settings: muster_proto::SETTINGS_GENERATION,
         ..v1::UpdateServiceRequest::default()
     });
     let updated = preview(&mut bench, update).await.expect("a preview");
