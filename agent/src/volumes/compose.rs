@@ -200,7 +200,6 @@ struct EngineContents {
     offline_dir: Option<String>,
 }
 
-/// `known` has the recorded projects. It blocks.
 impl EngineContents {
     /// Returns false if the source of the mount is known to be gone. Blocks.
     fn may_have_source(&self, mount: &Mount) -> bool {

@@ -146,7 +146,6 @@ impl Volumes {
     }
 }
 
-/// `is_earlier` is true if another node has the volume's current data.
 fn delete_expired(item: &RemovedItem) {
     match item.delete() {
         Ok(()) => tracing::info!(volume = item.volume(), id = %item.id, "former data has expired"),

@@ -189,8 +189,12 @@ fn check_dashes(command: &Command, words: &[String], values: &[&str]) -> Result<
 /// applications have flags of the same name.
 fn misplaced_flags_warning(command: &Command, image_and_args: &[&str]) -> Option<String> {
     let mut misplaced = Vec::new();
-    for word in image_and_args.iter().filter(|word| word.starts_with('-')) {
-        let name = without_value(word).trim_start_matches('-');
+    let is_dash = |character| character == '-' || !parse::is_ascii_or_alphanumeric(character);
+    for word in image_and_args
+        .iter()
+        .filter(|word| word.starts_with(is_dash))
+    {
+        let name = without_value(word).trim_start_matches(is_dash);
         let flag = format!("--{name}");
         // Nearly every application has a `--help`, and many have a `--host`.
         let is_common = flag == "--help" || GLOBAL_FLAGS.contains(&flag.as_str());

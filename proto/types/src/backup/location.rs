@@ -115,17 +115,18 @@ impl S3Credentials {
         "AWS_DEFAULT_REGION",
     ];
 
-    /// Reads [`Self::VARIABLES`] from an environment file, a shell script or the first profile of
+    /// Reads [`Self::VARIABLES`] from an environment file, a shell script or the first profile with a key in
     /// `~/.aws/credentials`. A further profile is not read, because its keys belong to another account.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = crate::parse::decode(bytes).unwrap_or_default();
         let mut lines = Vec::new();
-        let mut has_profile = false;
+        let mut has_key = false;
         for line in text.split(['\n', '\r']) {
             let line = line.trim_start_matches('\u{feff}').trim();
-            if line.starts_with('[') && std::mem::replace(&mut has_profile, true) {
+            if line.starts_with('[') && has_key {
                 break;
             }
+            has_key |= line.to_ascii_uppercase().starts_with("AWS_");
             lines.push(line);
         }
         let value = |name: &str| {
@@ -171,6 +172,13 @@ mod tests {
         assert_eq!(credentials.secret_key, "b");
         assert_eq!(credentials.session_token, None);
         assert_eq!(credentials.region, None);
+        let after_region = format!("[other]\nregion = x\n{first}");
+        assert_eq!(
+            S3Credentials::parse(after_region.as_bytes())
+                .unwrap()
+                .key_id,
+            "a"
+        );
         let incomplete = format!("[default]\naws_access_key_id = a\n{second}");
         assert!(S3Credentials::parse(incomplete.as_bytes()).is_err());
     }

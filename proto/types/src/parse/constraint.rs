@@ -22,14 +22,22 @@ pub fn constraint(text: &str) -> Result<Constraint, ParseError> {
     read_constraint(text, |value| match without_quotes(value) {
         Some(inner) => Ok(inner.trim()),
         None if value.starts_with(['"', '\'']) => Err("the quote before its value is not closed"),
-        None if !value.starts_with(is_ascii_or_alphanumeric) => {
-            Err("its value begins with a symbol outside ASCII, and is not in ' or \" quotes")
+        None if is_between_symbols(value) => {
+            Err("its value is between symbols outside ASCII, and is not in ' or \" quotes")
         }
         None if names_another(value) => {
             Err("it holds a second constraint, which needs a --constraint of its own")
         }
         None => Ok(value),
     })
+}
+
+/// Such a value, like `“b”`, would match no node if the symbols were meant as quotes.
+fn is_between_symbols(value: &str) -> bool {
+    let mut characters = value.chars();
+    [characters.next(), characters.next_back()]
+        .into_iter()
+        .all(|end| end.is_some_and(|end| !is_ascii_or_alphanumeric(end)))
 }
 
 /// Parses a constraint as it is sent and displayed. Quotes around the value are part of it, because
