@@ -16,7 +16,7 @@ use muster_types::{
     parse,
     privileges::{self, Device},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 /// If two directories describe the same device, the later one wins.
 const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -62,12 +62,17 @@ struct DeviceEntry {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[serde(rename_all = "camelCase")]
 struct EditsEntry {
+    #[serde(default, deserialize_with = "list_or_null")]
     env: Vec<String>,
+    #[serde(default, deserialize_with = "list_or_null")]
     device_nodes: Vec<DeviceNodeEntry>,
+    #[serde(default, deserialize_with = "list_or_null")]
     mounts: Vec<MountEntry>,
+    #[serde(default, deserialize_with = "list_or_null")]
     hooks: Vec<HookEntry>,
+    #[serde(default, deserialize_with = "list_or_null")]
     additional_gids: Vec<u32>,
 }
 
@@ -84,14 +89,21 @@ struct DeviceNodeEntry {
 struct MountEntry {
     host_path: String,
     container_path: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "list_or_null")]
     options: Vec<String>,
 }
 
 #[derive(Deserialize)]
 struct HookEntry {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "list_or_null")]
     args: Vec<String>,
+}
+
+/// Programs in Go write an empty list as `null`.
+fn list_or_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 impl From<EditsEntry> for ContainerEdits {
