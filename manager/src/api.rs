@@ -4,11 +4,11 @@
 //! Each subject has one type, such as `ServicesApi` or `VolumesApi`. It implements the subject's gRPC service, or
 //! [`control`] dispatches to it. Its fields are the [`Handle`](crate::Handle) and the other subjects that it calls,
 //! so these dependencies cannot form a cycle: stacks call services, and services call volumes and routes. The steps
-//! that all subjects share are methods of the handle, in `common`.
+//! that all subjects share are methods of the handle, in `handling`.
 //!
 //! A handler converts the request, calls the replica, and converts the response. Reads wait for a read index, so they
 //! see everything that was acknowledged before. The read that prepares a change at a given version may skip the wait,
-//! because `apply` checks the version again. [`muster_types::validate`] checks a spec, `common::admission` checks it
+//! because `apply` checks the version again. [`muster_types::validate`] checks a spec, `handling::admission` checks it
 //! where this host must be queried, [`muster_core::admission`] judges each change, and [`muster_core::apply`] has the
 //! final word.
 
@@ -45,8 +45,8 @@ pub(crate) mod volumes;
 mod watch;
 
 // What several subjects use.
-mod common;
 mod exposed_secrets;
+mod handling;
 mod host_loss;
 mod image_declarations;
 

@@ -240,11 +240,3 @@ pub(crate) fn quorum(error: &QuorumLost) -> Status {
 pub(crate) fn malformed(error: &impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
-
-/// Rejects a node or a client that is older than the previous release.
-pub(crate) fn outdated_program() -> Status {
-    Status::failed_precondition(
-        "this host runs a version of muster before 0.3, which the cluster no longer supports; upgrade it to \
-         version 0.3 or newer",
-    )
-}

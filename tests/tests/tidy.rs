@@ -588,8 +588,8 @@ fn tokens(code: &str) -> Vec<&str> {
     tokens
 }
 
-/// Returns the paths from the crate's root that code names, through `crate::` or through `super::`. Groups are expanded.
-/// `module` is the path of the code's own module.
+/// Returns the paths from the crate's root that code names, through `crate::` or through `super::`. Groups are
+/// expanded. `module` is the path of the code's own module.
 fn paths_in_crate(code: &str, module: &[&str]) -> BTreeSet<String> {
     let tokens = tokens(code);
     let mut paths = BTreeSet::new();

@@ -99,6 +99,7 @@ impl Agent {
             os: "linux".into(),
             arch: std::env::consts::ARCH.into(),
             engine: "sim".into(),
+            settings: muster_proto::SETTINGS_GENERATION,
             resources: Some(v1::Resources {
                 nano_cpus: 64_000_000_000,
                 memory_bytes: 256 << 30,

@@ -155,9 +155,9 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
     })
 }
 
-/// Returns whether the node has changed its version since it reported the log format that it reads. It reports that with
-/// each renewal of its certificate. A worker does not see the state, so it renews only on an order. With an outdated
-/// format it could not be promoted.
+/// Returns whether the node has changed its version since it reported the log format that it reads. It reports that
+/// with each renewal of its certificate. A worker does not see the state, so it renews only on an order. With an
+/// outdated format it could not be promoted.
 fn has_outdated_log_format(node: &Node) -> bool {
     match &node.description {
         Some(description) if description.is_previous_release() => {

@@ -1,5 +1,5 @@
-//! Decisions about the cluster as a whole: its nodes and their leases, access and keys, its recovery, and what it reports
-//! to users.
+//! Decisions about the cluster as a whole: its nodes and their leases, access and keys, its recovery, and what it
+//! reports to users.
 
 pub mod access;
 pub mod drain;

@@ -15,7 +15,7 @@ use tonic::{Response, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{
+        handling::{
             listing,
             request::{Repetition, RequestContext},
         },

@@ -19,12 +19,12 @@ use tonic::{Request, Response, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{
+        exposed_secrets::ExposedSecrets,
+        handling::{
             changes::{self, Remarks},
             lookup,
             request::Repetition,
         },
-        exposed_secrets::ExposedSecrets,
         image_declarations::ImageInspector,
     },
     ca::{SealError, files},

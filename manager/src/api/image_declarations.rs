@@ -14,7 +14,7 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::{api::common::admission::DeploymentNeeds, handle::Handle};
+use crate::{api::handling::admission::DeploymentNeeds, handle::Handle};
 
 /// Reads what an image declares, such as its volumes, and applies that to the specs of services.
 #[derive(Debug)]

@@ -28,8 +28,8 @@ use tonic::{Request, Response, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{changes, lookup, request::Repetition},
         forward::PassedOn,
+        handling::{changes, lookup, request::Repetition},
     },
     handle::Handle,
     replica::current_call,

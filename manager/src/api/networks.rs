@@ -17,7 +17,7 @@ use tonic::{Response, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{
+        handling::{
             lookup,
             request::{Repetition, RequestContext},
         },

@@ -25,7 +25,7 @@ use tonic::{Response, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{
+        handling::{
             listing, lookup,
             request::{Repetition, RequestContext},
         },

@@ -35,9 +35,9 @@ use tonic::{Request, Response, Status};
 use crate::{
     api::{
         RpcResult, Streamed,
-        common::listing::{self, Down},
         exposed_secrets::ExposedSecrets,
         forward::PassedOn,
+        handling::listing::{self, Down},
         stacks::show,
     },
     handle::Handle,

@@ -13,12 +13,12 @@ use tonic::{Request, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{
+        exposed_secrets::ExposedSecrets,
+        files::{self, FilesApi},
+        handling::{
             changes, lookup,
             request::{Repetition, RequestContext},
         },
-        exposed_secrets::ExposedSecrets,
-        files::{self, FilesApi},
         host_loss::{
             LossChecks,
             simulation::{admit, is_judged},

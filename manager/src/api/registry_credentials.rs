@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    api::{RpcResult, common::request::Repetition},
+    api::{RpcResult, handling::request::Repetition},
     ca::registry_credentials,
     handle::Handle,
     status,

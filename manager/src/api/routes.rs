@@ -38,7 +38,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     api::{
         RpcResult,
-        common::{changes, request::RequestContext},
+        handling::{changes, request::RequestContext},
     },
     ca,
     dispatcher::route_table::read_page,

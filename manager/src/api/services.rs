@@ -20,16 +20,17 @@ use muster_types::{id::ServiceId, runs::RunKind, service::Service, validate, ver
 use prost::Message as _;
 use tonic::Status;
 
+use crate::membership::join_request::outdated_program;
 use crate::{
     api::{
-        common::{
+        exposed_secrets::ExposedSecrets,
+        files,
+        handling::{
             admission::{self, AdmissionHost, AdmittedSpec, Candidate, ResolvePolicy},
             changes::{self, Remarks},
             lookup,
             request::{Repetition, RequestContext},
         },
-        exposed_secrets::ExposedSecrets,
-        files,
         host_loss::{self, LossAdmission, LossChecks},
         image_declarations::ImageInspector,
         networks,
@@ -211,7 +212,7 @@ impl ServicesApi {
     ) -> Result<Repetition<AdmittedChange>, Status> {
         // An older client has dropped the settings that it does not know.
         if request.settings < SETTINGS_GENERATION {
-            return Err(status::outdated_program());
+            return Err(outdated_program());
         }
         let written = request
             .spec

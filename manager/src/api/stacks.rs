@@ -27,12 +27,12 @@ use tonic::{Request, Response, Status};
 use crate::{
     api::{
         RpcResult, Streamed,
-        common::{
+        exposed_secrets::ExposedSecrets,
+        files::FilesApi,
+        handling::{
             changes,
             request::{Repetition, RequestContext},
         },
-        exposed_secrets::ExposedSecrets,
-        files::FilesApi,
         host_loss::{LossAdmission, LossChecks, commit},
         image_declarations::ImageInspector,
         routes::RoutesApi,

@@ -42,7 +42,7 @@ use self::stores::BackupStores;
 use crate::{
     api::{
         RpcResult,
-        common::{
+        handling::{
             lookup::{self, volume_name},
             request::Repetition,
         },

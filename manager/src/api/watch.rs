@@ -27,7 +27,7 @@ use tonic::Status;
 use crate::{
     api::{
         Streamed,
-        common::{
+        handling::{
             closed_ports,
             listing::{self, Down},
             lookup,

@@ -11,6 +11,7 @@ use muster_types::{
 };
 use tonic::Status;
 
+use crate::membership::join_request::outdated_program;
 use crate::{ca::PeerIdentity, membership, status};
 use muster_proto::SETTINGS_GENERATION;
 
@@ -26,7 +27,7 @@ pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result
     if let Some(description) = &hello.description
         && description.settings < SETTINGS_GENERATION
     {
-        return Err(status::outdated_program());
+        return Err(outdated_program());
     }
     let here = state.cluster().map(|cluster| cluster.id);
     if here.is_none()

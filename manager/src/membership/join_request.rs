@@ -92,9 +92,17 @@ pub(crate) fn log_format(reported: u32) -> Result<u16, Status> {
         )
     })?;
     if format < PREVIOUS_LOG_FORMAT {
-        return Err(crate::status::outdated_program());
+        return Err(outdated_program());
     }
     Ok(format)
+}
+
+/// Rejects a node or a client that is older than the previous release.
+pub(crate) fn outdated_program() -> Status {
+    Status::failed_precondition(
+        "this host runs a version of muster before 0.3, which the cluster no longer supports; upgrade it to \
+         version 0.3 or newer",
+    )
 }
 
 fn within(what: &str, bytes: usize, max: usize) -> Result<(), Status> {
@@ -184,7 +192,7 @@ mod tests {
         );
         assert_eq!(
             (validated.availability, validated.log_format),
-            (Availability::Drain, 2)
+            (Availability::Drain, PREVIOUS_LOG_FORMAT)
         );
         assert!(validated.secret.is_some());
         let mut mistyped = request();

@@ -253,7 +253,8 @@ fn card(title: &str, text: &str, link: Option<String>) -> Value {
     json!({"type": "message", "attachments": [{
         "contentType": "application/vnd.microsoft.card.adaptive",
         "content": {
-            "type": "AdaptiveCard", "version": "1.4", "body": blocks.into_iter().collect::<Vec<_>>(), "actions": action.as_slice(),
+            "type": "AdaptiveCard", "version": "1.4", "body": blocks.into_iter().collect::<Vec<_>>(),
+            "actions": action.as_slice(),
         },
     }]})
 }

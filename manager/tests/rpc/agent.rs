@@ -111,9 +111,9 @@ impl Agent {
         match &message {
             Received::Welcome(_) => panic!("a second welcome"),
             Received::Monitor(_) => panic!("orders for an agent that observes nothing"),
-            Received::Volumes(_) | Received::Routes(_) => {
-                panic!("a request about volumes for an agent that reports none")
-            }
+            // This agent has no volumes, and leaves the surveys without a response.
+            Received::Volumes(_) => return Box::pin(self.receive()).await,
+            Received::Routes(_) => panic!("a route table in a cluster without routes"),
             Received::HeartbeatAck(ack) => self.heartbeats_acked = ack.sequence,
             Received::ReportsAck(ack) => {
                 assert!(ack.sequence > self.reports_acked, "acknowledged in order");

@@ -1180,8 +1180,7 @@ impl Control for FakeDaemon {
         &self,
         _: Request<v1::GetClusterRequest>,
     ) -> RpcResult<v1::GetClusterResponse> {
-        let mut world = self.world();
-        world.is_led()?;
+        let world = self.world();
         Ok(Response::new(v1::GetClusterResponse {
             id: super::objects::id("c1"),
             created_at: super::NOW.millis(),

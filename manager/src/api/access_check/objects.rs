@@ -31,7 +31,7 @@ use muster_types::{
 use tonic::{Code, Status};
 
 use super::responses::redact;
-use crate::{api::common::lookup, status};
+use crate::{api::handling::lookup, status};
 
 type Labels = BTreeMap<String, String>;
 pub(super) type Verdict = Result<(), Status>;

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::objects::{RequestCheck, Verdict, found};
 use crate::{
-    api::{common::lookup, events::exec},
+    api::{events::exec, handling::lookup},
     status,
 };
 

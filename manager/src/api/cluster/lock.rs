@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::ClusterApi;
 use crate::{
-    api::{RpcResult, common::request::Repetition},
+    api::{RpcResult, handling::request::Repetition},
     ca::{SealError, unlock},
     status,
 };

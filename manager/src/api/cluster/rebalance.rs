@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::ClusterApi;
 use crate::{
-    api::common::request::{Repetition, RequestContext},
+    api::handling::request::{Repetition, RequestContext},
     names::NodeNames,
     status,
 };

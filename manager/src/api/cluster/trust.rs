@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::ClusterApi;
 use crate::{
-    api::common::request::{Repetition, RequestContext},
+    api::handling::request::{Repetition, RequestContext},
     ca::bootstrap,
     names::NodeNames,
     status,

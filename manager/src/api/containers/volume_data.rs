@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use super::{Relay, explained};
 use crate::{
-    api::common::lookup,
+    api::handling::lookup,
     handle::Handle,
     platform::connect::{self, Connect, LONG_PING_MAX},
     raft::Peer,

@@ -7,7 +7,7 @@ use muster_types::id::NodeId;
 use tonic::{Response, Status};
 
 use super::{LossAdmission, LossChecks};
-use crate::api::{RpcResult, common::changes};
+use crate::api::{RpcResult, handling::changes};
 
 impl LossChecks {
     /// Rejects changes of services that `survives-host-loss` does not allow.

@@ -24,7 +24,7 @@ use tonic::{Status, transport::Channel};
 
 use super::ImageService;
 use crate::{
-    api::{common::lookup, containers::explained},
+    api::{containers::explained, handling::lookup},
     ca::backup_stores,
     leader::images::{holders_of, show},
     platform::{

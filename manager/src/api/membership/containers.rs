@@ -10,7 +10,7 @@ use muster_types::{
 use tonic::Status;
 
 use super::Membership;
-use crate::{api::common::lookup, ca::PeerIdentity, status};
+use crate::{api::handling::lookup, ca::PeerIdentity, status};
 
 impl Membership {
     pub(super) async fn attach(

@@ -20,7 +20,7 @@ use super::RoutesApi;
 use crate::{
     api::{
         RpcResult,
-        common::{changes, lookup, request::RequestContext},
+        handling::{changes, lookup, request::RequestContext},
     },
     leader::routes::{open_zone, open_zone_of},
     status,

@@ -7,7 +7,7 @@ use prost::Message;
 use tonic::Status;
 
 use crate::{
-    api::common::{changes, lookup},
+    api::handling::{changes, lookup},
     status,
 };
 

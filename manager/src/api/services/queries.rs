@@ -6,7 +6,7 @@ use tonic::{Request, Response};
 use super::ServicesApi;
 use crate::api::{
     RpcResult, Streamed,
-    common::{listing, lookup},
+    handling::{listing, lookup},
     logs,
 };
 

@@ -38,11 +38,12 @@ use tonic::Status;
 use super::StacksApi;
 use crate::{
     api::{
-        common::{
+        files,
+        handling::{
             admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
             changes::{self, Remarks},
         },
-        files, routes,
+        routes,
     },
     platform::preflight::Preflight,
     status,

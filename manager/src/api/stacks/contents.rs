@@ -21,7 +21,7 @@ use super::{
     admission::{error_about, invalid},
 };
 use crate::{
-    api::{common::changes::Remarks, files},
+    api::{files, handling::changes::Remarks},
     ca, status,
 };
 

@@ -25,7 +25,7 @@ use muster_types::{
     task::Task,
 };
 
-use crate::api::common::changes::data_warnings;
+use crate::api::handling::changes::data_warnings;
 
 pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
     let objects = plan.change.objects.iter();

@@ -14,7 +14,7 @@ use muster_types::backup::{BackupMethod, BackupPolicy, Retention};
 use tonic::Status;
 
 use super::{VolumesApi, operations::readable_volume, stores};
-use crate::{api::common::request::RequestContext, status};
+use crate::{api::handling::request::RequestContext, status};
 
 /// Maximum length of a backup's command, which is stored with the operation.
 const COMMAND_BYTES_MAX: usize = 16 << 10;

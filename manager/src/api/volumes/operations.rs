@@ -27,7 +27,7 @@ use tonic::Status;
 
 use super::{VolumesApi, check_exists, check_local, chosen_node, rejected, volume_name};
 use crate::{
-    api::common::request::{Repetition, RequestContext},
+    api::handling::request::{Repetition, RequestContext},
     leader::operations::jobs,
     status,
 };

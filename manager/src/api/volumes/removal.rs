@@ -23,7 +23,7 @@ use tonic::Status;
 
 use super::{VolumesApi, check_exists, chosen_node, former::check_keeps_data, volume_name};
 use crate::{
-    api::common::request::{Repetition, RequestContext},
+    api::handling::request::{Repetition, RequestContext},
     dispatcher::volume_requests::confirm_current,
     status,
 };

@@ -28,7 +28,7 @@ use tonic::Status;
 
 use super::{SURVEY_WAIT, VolumesApi, check_exists, check_local, chosen_node, volume_name};
 use crate::{
-    api::common::request::{Repetition, RequestContext},
+    api::handling::request::{Repetition, RequestContext},
     status,
 };
 

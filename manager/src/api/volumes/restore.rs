@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::{VolumesApi, check_local, chosen_node, operations::target_node, volume_name};
 use crate::{
-    api::common::request::{Repetition, RequestContext},
+    api::handling::request::{Repetition, RequestContext},
     ca::backup_stores,
     leader::operations::{choice::Listing, jobs},
     status,

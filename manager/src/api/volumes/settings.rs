@@ -20,7 +20,7 @@ use super::{
     backup::{check_command, command_service},
     check_exists, check_local, rejected, volume_name,
 };
-use crate::api::common::request::RequestContext;
+use crate::api::handling::request::RequestContext;
 
 /// Maximum number of volumes in one request. Each gets a copy of the commands.
 const VOLUMES_MAX: usize = 16;

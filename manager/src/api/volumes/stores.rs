@@ -27,7 +27,7 @@ use tonic::Status;
 
 use super::{backup_status::BackupStatuses, rejected, store_keys, volume_name};
 use crate::{
-    api::common::{
+    api::handling::{
         changes,
         request::{Repetition, RequestContext},
     },

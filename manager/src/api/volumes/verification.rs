@@ -13,7 +13,7 @@ use tonic::Status;
 use super::{
     VolumesApi, backup::check_command, check_exists, chosen_node, rejected, stores, volume_name,
 };
-use crate::api::common::request::RequestContext;
+use crate::api::handling::request::RequestContext;
 
 impl VolumesApi {
     pub(super) async fn begin_verification(

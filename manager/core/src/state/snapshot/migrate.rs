@@ -9,7 +9,7 @@ use crate::state::State;
 pub(super) fn old_format(state: &State) -> Option<u16> {
     match state.newest_entry {
         0..=3 => Some(2),
-        // No release had the log formats 11 and 12. Each has a part of format 13.
+        // Each of these log formats has a part of format 13.
         11 | 12 => Some(12),
         log_format @ (4..=10 | 13..=15) => Some(log_format - 1),
         16.. => None,

@@ -1,7 +1,7 @@
 //! Reads a routed service as version 0.3 writes it.
 //!
-//! That version reduces each rule with newer middlewares to one that version 0.2 can read, and sends the whole rule in a
-//! field of its own. This version writes only whole rules, which version 0.3 reads too.
+//! That version reduces each rule with newer middlewares to one that version 0.2 can read, and sends the whole rule in
+//! a field of its own. This version writes only whole rules, which version 0.3 reads too.
 
 use std::collections::BTreeMap;
 

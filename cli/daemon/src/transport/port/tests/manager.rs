@@ -332,6 +332,7 @@ fn described() -> Option<v1::NodeDescription> {
             memory_bytes: 1 << 30,
         }),
         engine: "sim".to_owned(),
+        settings: muster_proto::SETTINGS_GENERATION,
         ..v1::NodeDescription::default()
     })
 }
