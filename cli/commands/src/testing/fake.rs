@@ -142,6 +142,8 @@ pub(crate) struct DaemonState {
     pub(crate) unlock_key: Option<UnlockKey>,
     /// Number of calls about the cluster that are still rejected because there is no leader.
     pub(crate) unavailable_left: u32,
+    /// Added to `unavailable_left` when a service has been created.
+    pub(crate) unavailable_after_create: u32,
     /// Number of calls about the cluster that still arrive while one manager of this host replaces
     /// another.
     pub(crate) replaced_left: u32,
@@ -563,7 +565,9 @@ impl Control for FakeDaemon {
         self.world().service_credentials.extend(request.login);
         let spec = request.spec.expect("the client sends one");
         let id = super::objects::id(&format!("s{}", spec.name));
-        self.world().created.push(spec);
+        let mut world = self.world();
+        world.created.push(spec);
+        world.unavailable_left += world.unavailable_after_create;
         Ok(Response::new(v1::CreateServiceResponse {
             id,
             warnings: vec!["the image has no tag".to_owned()],
@@ -1180,7 +1184,8 @@ impl Control for FakeDaemon {
         &self,
         _: Request<v1::GetClusterRequest>,
     ) -> RpcResult<v1::GetClusterResponse> {
-        let world = self.world();
+        let mut world = self.world();
+        world.is_led()?;
         Ok(Response::new(v1::GetClusterResponse {
             id: super::objects::id("c1"),
             created_at: super::NOW.millis(),

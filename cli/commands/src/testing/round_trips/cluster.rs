@@ -46,17 +46,7 @@ fn the_settings_are_shown() {
                   "RequiredPractices": [],
                   "BackupsOptional": false,
                   "Routing": {
-                    "HTTPPort": null,
-                    "HTTPSPort": null,
-                    "TrustedProxies": [],
-                    "ProxyProtocol": null,
-                    "AccessLog": null,
-                    "TraefikLabels": null,
-                    "TraefikEntryPoints": null,
-                    "ACMEEmail": null,
-                    "ACMEDirectory": null,
-                    "ACMERoots": null,
-                    "ACMEKeyID": null
+                    "TrustedProxies": []
                   },
                   "Access": {
                     "Port": 0,

@@ -152,7 +152,7 @@ fn a_stream_that_breaks_is_opened_again() {
     .assert_eq(&shown(&ran));
     let ran = run(
         DaemonState {
-            unavailable_left: 1,
+            unavailable_after_create: 1,
             ..world
         },
         "service create --name web --health-tcp 80 myapp:1",
