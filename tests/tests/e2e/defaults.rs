@@ -47,11 +47,15 @@ fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
     assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
 
     lab.create("several", &format!("--replicas 2 {image}"));
-    fails(
-        &lab,
+    lab.muster("service scale several=3");
+    for change in [
         "service update --env-add V=2 several",
-        "muster.image_volumes=keep",
-    );
+        "service update --constraint-add node.role==manager several",
+        "service scale several=2",
+        "service scale several=0",
+    ] {
+        fails(&lab, change, "muster.image_volumes=keep");
+    }
     lab.muster("service update --env-add V=2 --label-add muster.image_volumes=scratch several");
     for (choice, count) in [("scratch", 2), ("keep", 4)] {
         lab.create(

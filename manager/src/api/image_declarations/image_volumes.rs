@@ -6,7 +6,7 @@
 //!
 //! A service that already runs without such a volume has that data in its containers. The leader pins that of a single
 //! replica [where it is](muster_core::volumes::image_volumes). Until then, and with several replicas, each change that
-//! replaces its tasks is a loss.
+//! replaces or removes one of its tasks is a loss.
 
 use muster_core::admission::change::Change;
 use muster_types::{
@@ -96,7 +96,7 @@ impl ImageInspector {
         Ok(warnings)
     }
 
-    /// Returns a loss for each service whose containers have such data, and are replaced by the change.
+    /// Returns a loss for each service whose containers have such data, if the change replaces or removes one.
     pub(in crate::api) async fn losses_in_containers(&self, change: &Change) -> Vec<Loss> {
         let updates = change
             .services()
@@ -125,8 +125,9 @@ impl ImageInspector {
                 )
             };
             let description = format!(
-                "service {} has data in {}, a volume without a name, that is deleted with its present tasks; if it \
-                 does not need that data, give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH}; otherwise {way_to_keep}",
+                "service {} has data in {}, a volume without a name, that is deleted with each task that this change \
+                 stops; if it does not need that data, give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH}; otherwise \
+                 {way_to_keep}",
                 after.name,
                 show::listed(&targets, TARGETS_MAX)
             );
@@ -193,8 +194,16 @@ fn has_same_directories(before: &ServiceSpec, after: &ServiceSpec) -> bool {
         && before.labels.get(IMAGE_VOLUMES_LABEL) == after.labels.get(IMAGE_VOLUMES_LABEL)
 }
 
-/// Returns whether the change leaves the running containers of the service in place.
+/// Returns whether the change leaves all running containers of the service in place.
 fn keeps_containers(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    let has_fewer_replicas = after.mode.replicas() < before.mode.replicas();
+    let old_constraints = &before.task.placement.constraints;
+    let mut constraints = after.task.placement.constraints.iter();
+    // A task stops if its node fails a new constraint.
+    let has_new_constraint = constraints.any(|constraint| !old_constraints.contains(constraint));
+    if has_fewer_replicas || has_new_constraint {
+        return false;
+    }
     let mut next = after.template();
     // A request may leave out the revisions of secrets and configs, which then stay.
     for mount in next
@@ -209,5 +218,5 @@ fn keeps_containers(before: &ServiceSpec, after: &ServiceSpec) -> bool {
             .find(|old| old.kind == mount.kind && old.name == mount.name)
             .and_then(|old| old.pin);
     }
-    after.mode.replicas() != Some(0) && next.can_keep_container_of(&before.template())
+    next.can_keep_container_of(&before.template())
 }
