@@ -80,13 +80,14 @@ pub trait VolumeStore: Send + Sync {
     /// exist yet. If the engine first has to create something for it and `creates` is false, the result is `None`.
     async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>>;
 
-    /// Makes the volumes that have no name in the spec outlive the task's container, which keeps running. Returns their
-    /// names by their targets. Further calls return the same names, until the spec mounts these volumes.
+    /// Makes the volumes that have no name in the spec outlive the task's container, which keeps running. Returns for
+    /// each target the volume's name, or why it could not be kept. Further calls return the same names, until the spec
+    /// mounts these volumes.
     async fn keep_image_volumes(
         &self,
         assignment: &Assignment,
         container: &ContainerId,
-    ) -> Result<BTreeMap<String, String>>;
+    ) -> Result<BTreeMap<String, Result<String>>>;
 
     /// Removes a volume with its files. It is rejected while a container uses the volume.
     async fn remove(&self, name: &str) -> Result<()>;

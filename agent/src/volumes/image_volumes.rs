@@ -9,8 +9,8 @@ use muster_proto::v1;
 use super::Volumes;
 
 impl Volumes {
-    /// Returns the names of the kept volumes of each task. A task is missing from the result if the engine has failed
-    /// for it, or if a new daemon has not found its container yet.
+    /// Returns for each task the names of the kept volumes, and the errors of the others. A task is missing from the
+    /// result if the engine cannot inspect its container, or if a new daemon has not found that container yet.
     pub(super) async fn keep_image_volumes(&self, task_ids: &[String]) -> Vec<v1::KeptVolumes> {
         let Some(store) = self.executor.volumes() else {
             return Vec::new();
@@ -21,12 +21,24 @@ impl Volumes {
             if !task_ids.contains(&task_id) {
                 continue;
             }
-            match store.keep_image_volumes(&assignment, &container).await {
-                Ok(names) => kept.push(v1::KeptVolumes { task_id, names }),
+            let volumes = match store.keep_image_volumes(&assignment, &container).await {
+                Ok(volumes) => volumes,
                 Err(error) => {
-                    tracing::debug!(task_id, %error, "cannot keep the volumes of an image")
+                    tracing::debug!(task_id, %error, "cannot list the volumes of a container");
+                    continue;
                 }
+            };
+            let mut report = v1::KeptVolumes {
+                task_id,
+                ..v1::KeptVolumes::default()
+            };
+            for (target, name) in volumes {
+                match name {
+                    Ok(name) => report.names.insert(target, name),
+                    Err(error) => report.errors.insert(target, error.to_string()),
+                };
             }
+            kept.push(report);
         }
         kept
     }

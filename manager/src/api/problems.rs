@@ -98,6 +98,7 @@ impl Handle {
             dead_ports: &self.sessions.dead_ports(),
             probers: &self.sessions.nodes(),
             foreign_writers: &self.sessions.foreign_writers(),
+            failed_pins: &self.sessions.failed_pins(),
             missed_writes: &self.sessions.missed_writes(),
             volume_sizes: &self.sessions.volume_sizes(state),
             routes: &self.route_table(state),

@@ -7,6 +7,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use muster_core::volumes::image_volumes::FailedPin;
 use muster_types::{
     endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
     route::report::DeadPort, route::report::RouteReport, volume::ForeignWriter,
@@ -124,6 +125,15 @@ impl Sessions {
             found.extend(names.into_iter().map(|name| (session.node, name)));
         }
         found
+    }
+
+    /// Returns the tasks with data in a volume without a name that their nodes have failed to keep.
+    pub(crate) fn failed_pins(&self) -> BTreeMap<TaskId, FailedPin> {
+        let mut failed_pins = BTreeMap::new();
+        for session in self.volumes().into_values() {
+            failed_pins.extend(session.latest().failed_pins.clone());
+        }
+        failed_pins
     }
 
     /// Returns the sizes in bytes that the nodes have measured of their pinned volumes.

@@ -13,7 +13,7 @@ use std::{
 use muster_core::{
     command::{Command, VolumeCommand},
     state::{LeftCopy, State},
-    volumes::{host_storage, node_name, of_task, unreported},
+    volumes::{host_storage, image_volumes::FailedPin, node_name, of_task, unreported},
 };
 use muster_proto::v1::{
     self,
@@ -93,6 +93,8 @@ pub(crate) struct LatestSurvey {
     pub(crate) any_foreign_writers: BTreeMap<String, ForeignWriter>,
     /// The volumes whose former data has writes that the current data may lack.
     pub(crate) missed_writes: BTreeSet<String>,
+    /// The tasks with data in a volume without a name that the node has failed to keep.
+    pub(crate) failed_pins: BTreeMap<TaskId, FailedPin>,
     /// Log index at the first survey of the session. The node has missed the generations up to there.
     first_index: Option<u64>,
     /// The latest finished operation that the node has been notified of.

@@ -1,7 +1,8 @@
 //! Has the nodes keep the data that running tasks have in a `VOLUME` of their image, and adds those volumes to the
 //! services. [`muster_core::volumes::image_volumes`] says which tasks it concerns.
 //!
-//! A node's part can be repeated, so the next leader completes what this one has begun.
+//! A node's part can be repeated, so the next leader completes what this one has begun. If a node fails to keep the
+//! data, the failure is a problem of the service, and the request is repeated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +13,7 @@ use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
     state::CommandOutcome,
-    volumes::image_volumes,
+    volumes::image_volumes::{self, FailedPin},
 };
 use muster_proto::v1::volume_request::{KeepImageVolumes, Request};
 use muster_types::{
@@ -69,6 +70,11 @@ async fn pass(replica: &Replica, sessions: &Sessions, checked: &mut BTreeSet<Tas
         }
     });
     let sessions = sessions.volumes();
+    for (node, session) in &sessions {
+        let tasks = by_node.get(node).map_or(&[][..], Vec::as_slice);
+        let failed_pins = &mut session.latest().failed_pins;
+        failed_pins.retain(|task, _| tasks.contains(task));
+    }
     let mut requests = Vec::new();
     for (node, tasks) in &by_node {
         if let Some(session) = sessions.get(node) {
@@ -98,10 +104,16 @@ async fn keep_on_node(
     let response = timeout(RESPONSE_MAX, node.exchange(request)).await;
     let response = response.map_err(|_elapsed| "its engine does not respond")??;
     let mut without_data = Vec::new();
-    for kept in response.kept {
+    for mut kept in response.kept {
         let Some(task) = kept.task_id.parse().ok().filter(|id| tasks.contains(id)) else {
             continue;
         };
+        if let Some((target, error)) = kept.errors.pop_first() {
+            let failed_pin = FailedPin { target, error };
+            node.latest().failed_pins.insert(task, failed_pin);
+            continue;
+        }
+        node.latest().failed_pins.remove(&task);
         if kept.names.is_empty() {
             without_data.push(task);
         } else if kept.names.iter().all(is_valid) {

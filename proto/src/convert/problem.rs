@@ -122,6 +122,7 @@ causes! {
     VolumeInaccessible { node }
     VolumeWritersUnknown { node }
     VolumeMissedWrites { node }
+    DataNotKept { node, detail }
     SecondWriter { detail }
     ReplicasShareData { detail }
     WriterStartsFirst { detail }

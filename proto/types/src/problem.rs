@@ -248,6 +248,12 @@ pub enum ProblemCause {
     VolumeMissedWrites {
         node: String,
     },
+    /// The node has failed to keep the data that the service's only task has in a volume without a name. `detail` names
+    /// the directory and the error.
+    DataNotKept {
+        node: String,
+        detail: String,
+    },
     /// The service writes to the data of another stack. `detail` names the data and those services.
     SecondWriter {
         detail: String,
@@ -447,6 +453,7 @@ impl ProblemCause {
             | Self::VolumeInaccessible { node }
             | Self::VolumeWritersUnknown { node }
             | Self::VolumeMissedWrites { node }
+            | Self::DataNotKept { node, .. }
             | Self::VolumeForeignWriter { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }

@@ -10,7 +10,11 @@ use muster_tests::{
 };
 use serde_json::json;
 
-use crate::{backup_faults::fails, backup_stores::add_directory, consent::QUICK};
+use crate::{
+    backup_faults::{fails, shell},
+    backup_stores::add_directory,
+    consent::QUICK,
+};
 
 fn load_image_with_volume(lab: &BusyboxCluster) -> String {
     lab.load(ImageFiles::default(), &json!({"Volumes": {"/store": {}}}))
@@ -187,6 +191,29 @@ fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
         "service update --env-add V=2 several",
         "save the data with `muster cp`",
     );
+}
+
+#[muster_lab::test(full(embedded))]
+fn data_that_cannot_be_pinned_is_a_problem() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let image = load_image_with_volume(&lab);
+    let data_dir = lab.cluster[0].data_dir();
+    // The engine cannot move a container's directory to another file system.
+    shell(&data_dir, "mount -t tmpfs other engine/volumes");
+    lab.create("db", &format!("--replicas 2 {image}"));
+    lab.muster("service scale --accept empty-volume db=1");
+    lab.until_shown("status --format {{.Kind}}", "data-not-kept");
+    lab.until_shown("status", "cannot pin its data in /store");
+    lab.shell("db", "echo rows >/store/rows");
+    fails(&lab, "service update --env-add V=1 db", "is deleted");
+
+    shell(&data_dir, "umount -l engine/volumes");
+    lab.until_shown("volume ls --quiet --filter scope=cluster", ".store");
+    let status = lab.cluster[0].run(&["status", "--format", "{{.Kind}}"]);
+    assert!(!status.stdout.contains("data-not-kept"), "{status:?}");
+    lab.muster("service update --env-add V=1 db");
+    assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
 }
 
 #[muster_lab::test(full(embedded, docker))]

@@ -137,15 +137,19 @@ impl VolumeStore for Docker {
         &self,
         assignment: &Assignment,
         container: &ContainerId,
-    ) -> Result<BTreeMap<String, String>> {
+    ) -> Result<BTreeMap<String, Result<String>>> {
         let details = self.inspected(&container.0).await?;
         let spec = &assignment.template.spec.container;
         let mut kept = BTreeMap::new();
         for volume in unnamed(&details).filter(|volume| spec.has_own_data_at(volume.target)) {
-            record_as_kept(volume.data).map_err(|error| {
-                ExecutorError::Failed(format!("cannot keep volume {}: {error}", volume.name))
-            })?;
-            kept.insert(volume.target.to_owned(), volume.name.to_owned());
+            let name = match record_as_kept(volume.data) {
+                Ok(()) => Ok(volume.name.to_owned()),
+                Err(error) => Err(ExecutorError::Failed(format!(
+                    "cannot keep volume {}: {error}",
+                    volume.name
+                ))),
+            };
+            kept.insert(volume.target.to_owned(), name);
         }
         Ok(kept)
     }

@@ -54,12 +54,12 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
 }
 
 /// Moves the volumes without a name from the container's directory to named ones. Its mounts follow their directories.
-/// Returns the names by their targets.
+/// Returns for each target the name, or why its directory could not be moved.
 pub(super) fn keep_image_volumes(
     inner: &Inner,
     assignment: &Assignment,
     container: &str,
-) -> Result<BTreeMap<String, String>> {
+) -> Result<BTreeMap<String, Result<String>>> {
     let definition = inner.containers.definition(container).map_err(of_disk)?;
     let own = inner.containers.dir(container);
     let spec = &assignment.template.spec.container;
@@ -72,8 +72,8 @@ pub(super) fn keep_image_volumes(
             // With the task's id, no other volume of the cluster has the name.
             let word = project::word(&mount.target, project::WORD_MAX);
             let name = format!("{}.{}.{word}", assignment.service_name, assignment.task_id);
-            inner.volumes.adopt(&name, dir)?;
-            kept.insert(mount.target, name);
+            let adopted = inner.volumes.adopt(&name, dir);
+            kept.insert(mount.target, adopted.map(|()| name));
         }
     }
     Ok(kept)

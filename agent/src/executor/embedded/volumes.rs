@@ -93,8 +93,12 @@ impl Volumes {
     /// Creates a volume from a directory on the same file system, unless it has been moved there already.
     pub(super) fn adopt(&self, name: &str, files: &Path) -> Result<()> {
         self.create(name, &VolumeOptions::default())?;
-        if !self.files(name).exists() {
-            fs::rename(files, self.files(name)).map_err(of_disk)?;
+        if !self.files(name).exists()
+            && let Err(error) = fs::rename(files, self.files(name))
+        {
+            // A listed volume would look as if it had the data.
+            fs::remove_dir_all(self.dir.join(name)).map_err(of_disk)?;
+            return Err(of_disk(error));
         }
         for dir in [self.dir.join(name), self.dir.clone()] {
             let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
@@ -261,7 +265,7 @@ impl VolumeStore for EmbeddedExecutor {
         &self,
         assignment: &Assignment,
         container: &ContainerId,
-    ) -> Result<BTreeMap<String, String>> {
+    ) -> Result<BTreeMap<String, Result<String>>> {
         let assignment = assignment.clone();
         let container = container.0.clone();
         self.blocking(move |inner| mounts::keep_image_volumes(inner, &assignment, &container))

@@ -34,7 +34,10 @@ use crate::{
     cluster::liveness::Liveness,
     services::progress::Down,
     state::{BackupSubject, State},
-    volumes,
+    volumes::{
+        self,
+        image_volumes::{self, FailedPin},
+    },
 };
 
 pub use observed::unprobed;
@@ -60,6 +63,8 @@ pub struct LeaderFacts<'a> {
     pub probers: &'a [NodeId],
     /// By the node and the volume that they write to.
     pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, ForeignWriter>>,
+    /// The tasks with data in a volume without a name that their nodes have failed to keep.
+    pub failed_pins: &'a BTreeMap<TaskId, FailedPin>,
     /// The volumes of which a node has former data with writes that the current data may lack.
     pub missed_writes: &'a [(NodeId, String)],
     /// The measured sizes in bytes of pinned volumes.
@@ -95,6 +100,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(writers::problems(state));
     problems.extend(of_foreign_writers(state, facts));
     problems.extend(of_missed_writes(state, facts));
+    problems.extend(of_failed_pins(state, facts));
     problems.extend(of_inaccessible_volumes(state, facts, &down));
     problems.extend(backups::problems(state, facts));
     problems.extend(crate::images::problems(state, &down));
@@ -268,7 +274,23 @@ fn of_tokens(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// A task waits for such a writer, or runs beside one that has started later.
+/// The data is deleted with the task, so the problem lasts as long as that task runs without a volume.
+fn of_failed_pins(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let problems = facts.failed_pins.iter().filter_map(|(id, failed_pin)| {
+        let service = state.service(state.task(*id)?.service_id)?;
+        let task = image_volumes::only_task(state, service).filter(|task| task.id == *id)?;
+        let cause = ProblemCause::DataNotKept {
+            node: facts.node_name(task.node_id?),
+            detail: format!("{} ({})", failed_pin.target, failed_pin.error),
+        };
+        Some(Problem {
+            stack: service.spec.labels.get(STACK_LABEL).cloned(),
+            ..Problem::new(SubjectKind::Service, service.spec.name.clone(), cause)
+        })
+    });
+    problems.collect()
+}
+
 fn of_missed_writes(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let problems = facts.missed_writes.iter().filter_map(|(node, name)| {
         let volume = state.volumes().get(name)?;
@@ -285,6 +307,7 @@ fn of_missed_writes(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.collect()
 }
 
+/// A task waits for such a writer, or runs beside one that has started later.
 fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let all = facts
         .foreign_writers

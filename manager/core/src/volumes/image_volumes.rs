@@ -8,6 +8,14 @@ use muster_types::{service::Service, task::Task, task_state::TaskState};
 
 use crate::state::State;
 
+/// A node's failure to keep the data that a task has in a volume without a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedPin {
+    /// The directory in the container.
+    pub target: String,
+    pub error: String,
+}
+
 /// Returns the tasks to check on their nodes.
 pub fn candidates(state: &State) -> impl Iterator<Item = &Task> {
     let is_upgraded = state.is_upgraded();

@@ -85,6 +85,7 @@ impl TestCluster {
             dead_ports: &Default::default(),
             probers: &self.probers,
             foreign_writers: &self.foreign_writers,
+            failed_pins: &BTreeMap::new(),
             missed_writes: &[],
             now: world.now,
             liveness: world.liveness(),

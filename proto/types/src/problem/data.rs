@@ -1,6 +1,9 @@
 //! The reason and the next step of the problems with writers and former data, in words.
 
-use crate::writer::SHARING_ADVICE;
+use crate::{
+    project::{IMAGE_VOLUMES_LABEL, KEEP, SCRATCH},
+    writer::SHARING_ADVICE,
+};
 
 pub(super) fn second_writer(detail: &str) -> (String, String) {
     (
@@ -33,6 +36,19 @@ pub(super) fn missed_writes(volume: &str, node: &str) -> (String, String) {
         format!(
             "save them with `muster volume export --former --node {node} {volume} FILE`, or dismiss them with \
              `muster volume rm --former --node {node} {volume}`"
+        ),
+    )
+}
+
+pub(super) fn not_kept(service: &str, node: &str, detail: &str) -> (String, String) {
+    (
+        format!(
+            "node {node} cannot pin its data in {detail}, so that data is deleted when its task stops"
+        ),
+        format!(
+            "save the data with `muster cp`, run `muster service update --label-add {IMAGE_VOLUMES_LABEL}={KEEP} \
+             --accept empty-volume {service}`, and copy it back; or add the label {IMAGE_VOLUMES_LABEL}={SCRATCH} if \
+             it does not need that data"
         ),
     )
 }

@@ -53,6 +53,7 @@ impl ProblemCause {
             Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::VolumeWritersUnknown { .. } => "volume-writers-unknown",
+            Self::DataNotKept { .. } => "data-not-kept",
             Self::VolumeMissedWrites { .. } => "volume-missed-writes",
             Self::SecondWriter { .. } => "second-writer",
             Self::ReplicasShareData { .. } => "replicas-share-data",

@@ -342,6 +342,7 @@ impl Problem {
                 ),
             ),
             Cause::VolumeMissedWrites { node } => data::missed_writes(name, node),
+            Cause::DataNotKept { node, detail } => data::not_kept(name, node, detail),
             Cause::SecondWriter { detail } => data::second_writer(detail),
             Cause::ReplicasShareData { detail } => data::replicas_share_data(detail),
             Cause::WriterStartsFirst { detail } => data::writer_starts_first(detail),
