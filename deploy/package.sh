@@ -91,7 +91,8 @@ build() {
     # the C library is compiled for.
     [ "$1" != arm64 ] || flags+=" -C relocation-model=static"
     (cd "$repository" && RUSTFLAGS="${RUSTFLAGS:-} $flags" "${CARGO:-cargo}" build --locked \
-        --package muster --profile "$profile" --target "$triple" --target-dir "$target_dir" "${settings[@]}")
+        --package muster --no-default-features \
+        --profile "$profile" --target "$triple" --target-dir "$target_dir" "${settings[@]}")
     binary=$target_dir/$triple/$profile/muster
     [ "$profile" != dev ] || binary=$target_dir/$triple/debug/muster
     is_static "$binary" || fail "$binary is not static; unset CARGO_ENCODED_RUSTFLAGS"
