@@ -9,9 +9,11 @@
 mod access;
 mod attach;
 mod credentials;
+mod deployment_guard;
 mod dns;
 mod execute;
 mod file;
+mod file_pins;
 mod image;
 mod image_volumes;
 mod job;

@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use muster_types::{
     id::ServiceId,
-    rollout::{Rollout, RolloutState},
     runs::{HookState, OverlapPolicy, RUNS_KEPT, RunRecord, RunResult, ScheduleState, ServiceRole},
     schedule::DueRun,
-    service::{Service, ServiceSpec},
+    service::Service,
     task_state::DesiredState,
     time::Timestamp,
     version::{TemplateVersion, Version},
 };
 
-use super::{EntryStamp, TouchedObjects, service};
+use super::{EntryStamp, TouchedObjects, file_pins, service};
 use crate::{
     command::RunCommand,
     migrate::replay,
@@ -24,26 +23,6 @@ use crate::{
 
 /// The number of `before_update` runs of a service whose logs are kept.
 const HOOKS_KEPT: usize = 3;
-
-/// Holds a rollout for `before_update` if the spec has that, and its container is new or has not passed it yet.
-pub(super) fn hold(rollout: &mut Rollout, before: Option<&Service>, spec: &ServiceSpec) {
-    let is_new = before.is_none_or(|before| {
-        before.hook().is_some() || before.spec.task.container != spec.task.container
-    });
-    let is_reverted = before.is_some_and(|before| {
-        before.hook().is_some()
-            && before
-                .previous
-                .as_ref()
-                .is_some_and(|running| running.template_version == rollout.target)
-    });
-    if spec.runs.before_update().is_none() || is_reverted {
-        rollout.hook = None;
-    } else if is_new && rollout.hook.is_none() && rollout.state == RolloutState::Updating {
-        rollout.hook = Some(HookState::Pending);
-        "running before_update".clone_into(&mut rollout.message);
-    }
-}
 
 pub(super) fn apply(
     state: &mut State,
@@ -302,7 +281,7 @@ fn renew_files(state: &State, job: &mut Service) -> Result<(), Rejection> {
         .files
         .iter_mut()
         .for_each(|file| file.pin = None);
-    job.spec = super::file::pinned(state, &job.spec)?.into_owned();
+    job.spec = file_pins::pinned(state, &job.spec)?.into_owned();
     job.template = Arc::new(job.spec.template());
     Ok(())
 }

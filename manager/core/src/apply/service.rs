@@ -15,7 +15,7 @@ use muster_types::{
     version::{TemplateVersion, Version},
 };
 
-use super::{EntryStamp, TouchedObjects, file, job, stack};
+use super::{EntryStamp, TouchedObjects, deployment_guard, file_pins, job};
 use crate::{
     migrate::replay,
     plan::allocate,
@@ -31,7 +31,7 @@ pub(super) fn create(
     spec: &ServiceSpec,
     touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
-    stack::check_unscheduled(state, &spec.labels, |name| name == spec.name)?;
+    deployment_guard::check_unscheduled(state, &spec.labels, |name| name == spec.name)?;
     let service = created(state, stamp, id, spec)?;
     touched.service(None, Some(&service));
     state.put_service(service);
@@ -60,7 +60,7 @@ pub(super) fn created(
             id,
         });
     }
-    let spec = &*file::pinned(state, spec)?;
+    let spec = &*file_pins::pinned(state, spec)?;
     let allocation = allocate::service(state, id, spec)?;
     let mut service = Service {
         id,
@@ -91,9 +91,11 @@ pub(super) fn update(
     touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let before = read_at(state, id, read)?;
-    stack::check_unscheduled(state, &before.spec.labels, |name| name == before.spec.name)?;
+    deployment_guard::check_unscheduled(state, &before.spec.labels, |name| {
+        name == before.spec.name
+    })?;
     let renewed = job::with_newest_files(before, spec);
-    let spec = file::pinned(state, renewed.as_ref().unwrap_or(spec))?;
+    let spec = file_pins::pinned(state, renewed.as_ref().unwrap_or(spec))?;
     let Some(after) = updated(state, stamp, before, &spec)? else {
         return Ok(before.version);
     };
@@ -124,7 +126,7 @@ pub(super) fn updated(
         None => rollout_after(before, spec, template_version, stamp.at),
     };
     if let Some(rollout) = &mut rollout {
-        super::run::hold(rollout, Some(before), spec);
+        hold_for_hook(rollout, Some(before), spec);
     }
     if before.spec == *spec && before.rollout == rollout {
         return Ok(None);
@@ -169,8 +171,10 @@ pub(super) fn roll_back(
     if before.run.is_some() {
         return update(state, stamp, id, read, &previous.spec, touched);
     }
-    stack::check_unscheduled(state, &before.spec.labels, |name| name == before.spec.name)?;
-    file::pinned(state, &previous.spec)?;
+    deployment_guard::check_unscheduled(state, &before.spec.labels, |name| {
+        name == before.spec.name
+    })?;
+    file_pins::pinned(state, &previous.spec)?;
     crate::routing::check_files(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
     let mut after = task_steps::restore(state, &before, previous, allocation);
@@ -428,6 +432,26 @@ pub(super) fn previous_of(service: &Service) -> PreviousSpec {
     }
 }
 
+/// Holds a rollout for `before_update` if the spec has that, and its container is new or has not passed it yet.
+fn hold_for_hook(rollout: &mut Rollout, before: Option<&Service>, spec: &ServiceSpec) {
+    let is_new = before.is_none_or(|before| {
+        before.hook().is_some() || before.spec.task.container != spec.task.container
+    });
+    let is_reverted = before.is_some_and(|before| {
+        before.hook().is_some()
+            && before
+                .previous
+                .as_ref()
+                .is_some_and(|running| running.template_version == rollout.target)
+    });
+    if spec.runs.before_update().is_none() || is_reverted {
+        rollout.hook = None;
+    } else if is_new && rollout.hook.is_none() && rollout.state == RolloutState::Updating {
+        rollout.hook = Some(HookState::Pending);
+        "running before_update".clone_into(&mut rollout.message);
+    }
+}
+
 /// A new service has a rollout only for `before_update`.
 fn first_rollout(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Box<Rollout>> {
     let mut rollout = task_steps::begin_rollout(
@@ -436,6 +460,6 @@ fn first_rollout(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Box<Rollout>> 
         stamp.at,
         String::new(),
     );
-    super::run::hold(&mut rollout, None, spec);
+    hold_for_hook(&mut rollout, None, spec);
     (rollout.hook.is_some() && !spec.mode.is_job()).then(|| Box::new(rollout))
 }

@@ -8,13 +8,13 @@
 mod contents;
 mod step;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use muster_types::{
     id::RequestId,
     stack::{
         Deployment, DeploymentStage, FailureReason, Release, ReleaseFile, RevisionCause,
-        RevisionStatus, Stack, StackRevision, StepAction, StepFailure, StepState, owner,
+        RevisionStatus, Stack, StackRevision, StepAction, StepFailure, owner,
     },
     version::Version,
 };
@@ -121,28 +121,6 @@ fn begin_rollback(
     atomically(state, touched, |state, touched| {
         start(state, stamp, row, schedule, touched)
     })
-}
-
-/// Rejects the change of an object with these labels if a deployment of its stack would overwrite that change. That is
-/// the case while a step has yet to change a service that the change `concerns`.
-pub(super) fn check_unscheduled(
-    state: &State,
-    labels: &BTreeMap<String, String>,
-    concerns: impl Fn(&str) -> bool,
-) -> Result<(), Rejection> {
-    let stack = owner(labels).and_then(|stack| state.stack(stack));
-    let Some(stack) = stack.filter(|stack| stack.is_active()) else {
-        return Ok(());
-    };
-    let mut steps = stack.deployment.steps.iter();
-    if steps.any(|step| {
-        step.state == StepState::Pending
-            && step.action.changes_own_service()
-            && concerns(&step.name)
-    }) {
-        return Err(Rejection::StackDeploying(stack.name.clone()));
-    }
-    Ok(())
 }
 
 /// Stops all deployments. In a recovered or restored state, their remaining steps may be long outdated.

@@ -14,7 +14,7 @@ use muster_types::{
 };
 
 use super::{
-    super::{EntryStamp, TouchedObjects, file, job, network, service},
+    super::{EntryStamp, TouchedObjects, file, file_pins, job, network, service},
     contents,
 };
 use crate::{
@@ -196,7 +196,7 @@ impl StepRun<'_> {
             None => service::created(state, self.stamp, self.new_id, &spec)?,
             Some(before) => {
                 let renewed = job::with_newest_files(before, &spec).filter(|_| !restores_job);
-                let spec = file::pinned(state, renewed.as_ref().unwrap_or(&spec))?;
+                let spec = file_pins::pinned(state, renewed.as_ref().unwrap_or(&spec))?;
                 match service::updated(state, self.stamp, before, &spec)? {
                     Some(after) => after,
                     None if restores_job => return Ok(StepState::Done),
