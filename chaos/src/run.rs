@@ -299,11 +299,13 @@ impl Run {
             faults::upgrade::prepare(self)?;
         }
         services::create(self)?;
+        lab::until(250, || checks::convergence::reality(self))?;
         driver::with_clients(clients::all(self)?, || {
             if selection.upgrade {
                 faults::upgrade::upgrade(self, binary)?;
             }
             services::extend(self)?;
+            checks::convergence::wait(self)?;
             if let Some(image) = &options.postgres {
                 let deployed = Postgres::deploy(self, image)?;
                 self.postgres.get_or_init(|| deployed);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs};
 
 use anyhow::Result;
 
-use super::{Run, checks, clients::witness};
+use super::{Run, clients::witness};
 use crate::lab::{HOSTS, Registry, lock};
 
 pub(super) const SCHEDULE: &str = "minutely";
@@ -76,7 +76,7 @@ pub(super) fn create(run: &Run) -> Result<()> {
         ))?;
         run.expect(name, replicas, 1);
     }
-    crate::lab::until(250, || checks::convergence::reality(run))
+    Ok(())
 }
 
 /// Adds routes, a stack, a schedule and a backup store.
@@ -94,7 +94,7 @@ pub(super) fn extend(run: &Run) -> Result<()> {
     ))?;
     manager.sh(r#"muster backup-store add store "$(realpath ~/../backups)""#)?;
     lock(&run.desired).has_routes = true;
-    checks::convergence::wait(run)
+    Ok(())
 }
 
 pub(super) fn deploy(version: u32) -> String {
