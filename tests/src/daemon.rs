@@ -392,7 +392,9 @@ impl Drop for Daemon {
                 drop(Command::new("nft").args(arguments).output());
             }
         }
-        if let (Engine::Docker, Some(cluster)) = (&self.engine, &self.cluster) {
+        if matches!(self.engine, Engine::Docker)
+            && let Some(cluster) = &self.cluster
+        {
             docker::remove_containers(cluster);
         }
         if let Some(engine) = &self.embedded {

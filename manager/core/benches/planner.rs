@@ -460,7 +460,8 @@ fn check_losses() {
         );
         took
     };
-    let [small, large] = [measure(10, 100), measure(100, 1_000)];
+    let small = measure(10, 100);
+    let large = measure(100, 1_000);
     println!(
         "10 times the size takes {:.1} times as long",
         large.div_duration_f64(small)

@@ -648,7 +648,8 @@ mod tests {
             "\"",
             " 1", "-", " ", ".Task.Slot ", ".Service.Labels ", "`",
         ][..]), 0..24)) {
-            let (template, labels) = (parts.concat(), labels());
+            let template = parts.concat();
+            let labels = labels();
             let _ = misspelt(&template);
             proptest::prop_assert!(values(&labels).fill(&template).len() < 1 << 20);
         }

@@ -166,14 +166,18 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
     if kind == FileKind::Secret && state.access().is_sink_secret(&name) {
         return Err(crate::rejection::AccessError::SinkSecretInUse(name).into());
     }
-    if let (FileKind::Secret, Some(webhook)) = (kind, state.access().webhook_with(&name)) {
+    if kind == FileKind::Secret
+        && let Some(webhook) = state.access().webhook_with(&name)
+    {
         return Err(crate::rejection::AccessError::SecretInUse {
             secret: name,
             webhook: webhook.clone(),
         }
         .into());
     }
-    if let (FileKind::Secret, Some(zone)) = (kind, state.routing().dns.zone_with(&name)) {
+    if kind == FileKind::Secret
+        && let Some(zone) = state.routing().dns.zone_with(&name)
+    {
         return Err(crate::rejection::RoutingError::ZoneSecretInUse {
             secret: name,
             zone: zone.name.clone(),

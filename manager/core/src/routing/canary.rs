@@ -86,7 +86,9 @@ pub fn verdicts(state: &State, counts: &[SplitCounts], now: Timestamp) -> Vec<Ro
             Duration::ZERO
         };
         let mut verdict = verdict::judge(&analysis, &stable, &canary, elapsed)?;
-        if let (AnalysisState::Passed(figures), false) = (&verdict, is_up) {
+        if let AnalysisState::Passed(figures) = &verdict
+            && !is_up
+        {
             verdict =
                 AnalysisState::Inconclusive(format!("no canary is ready any more: {figures}"));
         }

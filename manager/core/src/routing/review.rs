@@ -149,7 +149,7 @@ impl RuleSet {
                     return paths.target_of(path);
                 } else if let Middleware::RedirectRegex { substitution, .. } = middleware {
                     return substitution.apply(&format!("{scheme}://{host}{rest}"));
-                } else if let (Middleware::RedirectToHttps { .. }, false) = (middleware, is_https) {
+                } else if matches!(middleware, Middleware::RedirectToHttps { .. }) && !is_https {
                     return Some(format!("https://{host}{rest}"));
                 } else if let Middleware::RewriteRegex(substitution) = middleware {
                     rest = substitution.apply(&rest)?;

@@ -120,8 +120,10 @@ proptest! {
         ),
         cuts in (0..40usize, 0..40usize),
     ) {
-        let (mut state, mut events) = (State::default(), Vec::new());
-        let (from, to) = (cuts.0.min(cuts.1), cuts.0.max(cuts.1));
+        let mut state = State::default();
+        let mut events = Vec::new();
+        let from = cuts.0.min(cuts.1);
+        let to = cuts.0.max(cuts.1);
         let mut missed = None;
         for (number, (command, at, request)) in commands.into_iter().enumerate() {
             if number == from {

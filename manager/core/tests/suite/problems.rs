@@ -616,7 +616,8 @@ fn a_service_needs_one_primary_and_ready_tasks() {
         let world = cluster.world();
         let primary_since = claims.then_some(world.now);
         world.agents.set_checks(slot, world.now, |checks| {
-            (checks.is_unready, checks.primary_since) = (is_unready, primary_since)
+            checks.is_unready = is_unready;
+            checks.primary_since = primary_since;
         });
         cluster.play("run 5s").has(expected);
     }

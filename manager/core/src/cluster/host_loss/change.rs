@@ -83,8 +83,8 @@ fn gaps(
             None => {}
         }
         for effect in loss.effects {
-            if let (Some(outcome), LossSubject::Service(name)) =
-                (effect.certain_gap(), effect.subject.clone())
+            if let Some(outcome) = effect.certain_gap()
+                && let LossSubject::Service(name) = effect.subject.clone()
                 && worst.get(&name).is_none_or(|known| known.outcome < outcome)
             {
                 let node = loss.name.clone();

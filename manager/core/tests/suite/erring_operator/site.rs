@@ -393,7 +393,9 @@ impl Site {
                 state: JobState::Done,
                 ..JobReport::default()
             };
-            if let (OperationStep::FinalCopy, Some(source)) = (row.step, row.source) {
+            if matches!(row.step, OperationStep::FinalCopy)
+                && let Some(source) = row.source
+            {
                 for name in &row.spec.volumes {
                     let claim = self.state.volumes().get(name).map(|volume| volume.claim());
                     if claim.is_some_and(|claim| self.claim(source, &claim)) {

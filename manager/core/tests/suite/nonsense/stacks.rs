@@ -109,7 +109,8 @@ pub(super) fn command() -> impl Strategy<Value = StackCommand> {
         1 => (upload(), parts()).prop_map(|(upload, parts)| StackCommand::Upload { upload, parts }),
         1 => upload().prop_map(|upload| StackCommand::Discard { upload }),
         4 => (index(), source, any::<bool>(), schedule()).prop_map(|(basis, source, takes_over, schedule)| {
-            let (stack, basis) = (STACK.to_owned(), Version(basis));
+            let stack = STACK.to_owned();
+            let basis = Version(basis);
             let author = String::new();
             StackCommand::Begin(Box::new(BeginDeployment {
                 stack, author, basis, source, takes_over, schedule, known_services: None,
@@ -119,7 +120,8 @@ pub(super) fn command() -> impl Strategy<Value = StackCommand> {
             StackCommand::Step { stack: STACK.to_owned(), deployment: Version(deployment), step, event }
         }),
         2 => (index(), any::<bool>(), prop::option::of(schedule())).prop_map(|(deployment, fails, rollback)| {
-            let (stack, deployment) = (STACK.to_owned(), Version(deployment));
+            let stack = STACK.to_owned();
+            let deployment = Version(deployment);
             StackCommand::Finish { stack, deployment, failure: fails.then(failure), rollback }
         }),
         1 => Just(StackCommand::Forget { stack: STACK.to_owned() }),

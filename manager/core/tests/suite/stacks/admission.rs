@@ -138,7 +138,9 @@ proptest! {
         world.world.commit(AccessCommand::Configure(change).into());
 
         let web = world.service("shop_web");
-        let (id, version, spec) = (web.id, web.version, Box::new(service(&wanted).spec));
+        let id = web.id;
+        let version = web.version;
+        let spec = Box::new(service(&wanted).spec);
         let direct = of_command(&world, &Command::UpdateService { id, version, spec }, AccessRole::Deployer);
         prop_assert_eq!(&deployment(&mut world, &file), &direct);
         let rollback = service_rollback(&world, "shop_web");
