@@ -20,7 +20,8 @@ use muster_types::{
     access::{self, AccessRole, AccessToken, EVERY_STACK, Grant, LOGIN_VALIDITY, TokenKind},
     id::TokenId,
     lock::MutexExt,
-    parse, stack,
+    name::{NAME_BYTES_MAX, check_name, is_valid_name},
+    parse,
     time::{DURATION_MAX, Timestamp},
 };
 use tonic::{Request, Response, Status};
@@ -60,7 +61,7 @@ fn invalid(error: impl std::error::Error) -> Status {
 }
 
 fn check_stack(name: &str) -> Result<(), Status> {
-    if stack::is_valid_name(name) && name.len() <= access::NAME_BYTES_MAX {
+    if is_valid_name(name) && name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
@@ -250,7 +251,7 @@ impl access_server::Access for AccessApi {
                 return Err(Status::invalid_argument(why));
             }
         }
-        let name = access::check_name(&request.name).map_err(invalid)?;
+        let name = check_name(&request.name).map_err(invalid)?;
         let mut token = self
             .new_token(context, (name, role, request.stacks), &request.hash, ttl)
             .await?;
@@ -499,7 +500,7 @@ impl access_server::Access for AccessApi {
         &self,
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::AccessChanged> {
-        let name = access::check_name(&request.get_ref().name).map_err(invalid)?;
+        let name = check_name(&request.get_ref().name).map_err(invalid)?;
         self.change_access(
             self.handle.context(&request)?,
             AccessCommand::RemoveWebhook { name },

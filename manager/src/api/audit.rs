@@ -76,7 +76,7 @@ impl Handle {
         let user: String = claimed
             .chars()
             .take_while(|letter| *letter != '@')
-            .take(muster_types::access::NAME_BYTES_MAX)
+            .take(muster_types::name::NAME_BYTES_MAX)
             .collect();
         format!(
             "{}@{}",

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::grant::{Grant, GrantKind, GuardedSetting};
 use crate::{
     id::{ServiceId, TokenId},
+    named_enum::named_enum,
     route::AddressRange,
     time::Timestamp,
     trust::Digest,
@@ -21,8 +22,6 @@ use crate::{
 pub const MANAGERS_SERVICE: ServiceId = ServiceId::from_bits(u128::MAX);
 /// The name under which grants apply to every stack, and to services without one.
 pub const EVERY_STACK: &str = "*";
-/// Maximum length of the name of a token or webhook.
-pub const NAME_BYTES_MAX: usize = 63;
 /// Time in which the link of `muster dashboard` has to be opened.
 pub const LOGIN_VALIDITY: Duration = Duration::from_secs(60);
 /// Default life of a browser's session: one working day.
@@ -30,34 +29,6 @@ pub const SESSION_VALIDITY: Duration = Duration::from_hours(12);
 /// Limits of a chosen life.
 pub const SESSION_LENGTHS: std::ops::RangeInclusive<Duration> =
     Duration::from_mins(1)..=Duration::from_hours(30 * 24);
-
-/// Declares an enum whose variants users write by name.
-macro_rules! named_enum {
-    ($(#[$doc:meta])* $name:ident, $what:literal { $($variant:ident = $text:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-        pub enum $name { $(#[serde(rename = $text)] $variant,)* }
-
-        impl std::fmt::Display for $name {
-            fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                out.pad(match self { $(Self::$variant => $text,)* })
-            }
-        }
-
-        impl std::str::FromStr for $name {
-            type Err = $crate::parse::ParseError;
-
-            fn from_str(text: &str) -> Result<Self, Self::Err> {
-                let accepted = || format!("write one of {}", [$($text),*].join(", "));
-                match text {
-                    $($text => Ok(Self::$variant),)*
-                    _ => Err($crate::parse::ParseError::new($what, text, "it is unknown", accepted())),
-                }
-            }
-        }
-    };
-}
-pub(crate) use named_enum;
 
 named_enum! {
     /// Each role includes those before it.
@@ -210,20 +181,4 @@ pub struct AnnouncedProblem {
     pub since: Timestamp,
     pub reason: String,
     pub next_step: String,
-}
-
-/// Checks the name of a token, webhook or context. It has no `@`, so it differs from a local user's.
-pub fn check_name(name: &str) -> Result<String, crate::parse::ParseError> {
-    if name.len() <= NAME_BYTES_MAX && crate::stack::is_valid_name(&name.replace('.', "-")) {
-        return Ok(name.to_owned());
-    }
-    let accepted = format!(
-        "use up to {NAME_BYTES_MAX} letters, digits, dots, - and _, with a letter or digit at the start"
-    );
-    Err(crate::parse::ParseError::new(
-        "name",
-        name,
-        "it is empty, too long or has other characters",
-        accepted,
-    ))
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{access::named_enum, id::RequestId, time::Timestamp};
+use crate::{id::RequestId, named_enum::named_enum, time::Timestamp};
 
 /// Maximum length of each string, because callers choose some of them.
 const FIELD_CHARS_MAX: usize = 300;

@@ -8,8 +8,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    access::named_enum,
     mount::plain_path,
+    name::check_name,
+    named_enum::named_enum,
     parse::{self, ParseError},
 };
 
@@ -239,9 +240,7 @@ pub fn resource(text: &str) -> Result<(String, u32), ParseError> {
         .split_once('=')
         .map(|(kind, number)| (class(kind), number))
     {
-        Some((class, number)) if crate::access::check_name(&class).is_ok() => {
-            Ok((class, count(number)?))
-        }
+        Some((class, number)) if check_name(&class).is_ok() => Ok((class, count(number)?)),
         Some(_) | None => Err(ParseError::new(
             "generic resource",
             text,

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::origin::{SwarmOrigin, UnsetRolloutKeys};
 use crate::{
-    access::named_enum,
     id::ServiceId,
+    named_enum::named_enum,
     parse::{self, ParseError},
     restart::RestartCondition,
     schedule::{Schedule, ScheduleCursor},

@@ -30,13 +30,6 @@ pub fn owner(labels: &BTreeMap<String, String>) -> Option<&str> {
     labels.get(STACK_LABEL).map(String::as_str)
 }
 
-/// Returns whether the name can begin the names of a stack's objects.
-#[must_use]
-pub fn is_valid_name(name: &str) -> bool {
-    let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    name.bytes().all(is_inner) && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-}
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stack {
     pub name: String,

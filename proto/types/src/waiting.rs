@@ -9,7 +9,7 @@ use std::{fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    members::BudgetExceeded,
+    budget::BudgetExceeded,
     network::Subnet,
     placement::{Constraint, Platform},
     show,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use muster_proto::access_token::PrintedToken;
-use muster_types::{access::check_name, parse};
+use muster_types::{name::check_name, parse};
 
 use crate::{
     connect::{

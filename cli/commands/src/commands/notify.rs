@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::{
-    access::{WebhookFormat, check_name},
-    parse, show,
-    time::Timestamp,
-};
+use muster_types::{access::WebhookFormat, name::check_name, parse, show, time::Timestamp};
 
 use crate::{
     connect::Daemon,

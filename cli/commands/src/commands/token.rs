@@ -6,11 +6,7 @@ use muster_proto::{
     access_token::{AccessSecret, Bearer, PrintedToken},
     v1,
 };
-use muster_types::{
-    access::{AccessRole, check_name},
-    parse, show,
-    time::Timestamp,
-};
+use muster_types::{access::AccessRole, name::check_name, parse, show, time::Timestamp};
 
 use crate::{
     connect::Daemon,

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use muster_types::{
+    budget::BudgetExceeded,
     canary::AnalysisState,
-    members::BudgetExceeded,
     rollout::{FailureAction, Rollout, RolloutFailure, UpdateConfig},
     service::Service,
     task::Task,

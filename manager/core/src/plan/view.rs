@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, ops::Deref};
 
 use muster_types::{
+    budget::BudgetExceeded,
     id::ServiceId,
-    members::BudgetExceeded,
     node::NodeState,
     service::Service,
     task::{Slot, Task},

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use muster_types::{
+    budget::BudgetExceeded,
     id::{NodeId, ServiceId},
-    members::BudgetExceeded,
     node::NodeState,
     service::{Mode, Service},
     task::{Slot, Task},

@@ -9,6 +9,7 @@ use muster_types::{
     access::{self, AccessRole, AccessSettings, AccessToken},
     endpoint::Protocol,
     log_sink::SinkAddress,
+    name::check_name,
     parse,
     route::AddressRange,
 };
@@ -113,7 +114,7 @@ impl AccessApi {
             .transpose()
             .map_err(invalid)?;
         if let Some(name) = cluster_name.as_deref().filter(|name| !name.is_empty()) {
-            access::check_name(name).map_err(invalid)?;
+            check_name(name).map_err(invalid)?;
         }
         let privileges = privileges
             .map(|list| list.split_terminator(',').map(str::parse).collect())

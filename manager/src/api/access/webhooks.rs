@@ -8,7 +8,8 @@ use muster_core::{
 };
 use muster_proto::v1;
 use muster_types::{
-    access::{self, Webhook, WebhookFormat},
+    access::{Webhook, WebhookFormat},
+    name::check_name,
     time::Timestamp,
 };
 use tonic::Status;
@@ -86,7 +87,7 @@ impl AccessApi {
         self.handle.up_to_date().await?;
         notifier::url(&self.handle, &webhook).map_err(Status::failed_precondition)?;
         Ok(AccessCommand::AddWebhook {
-            name: access::check_name(&request.name).map_err(invalid)?,
+            name: check_name(&request.name).map_err(invalid)?,
             webhook,
         })
     }

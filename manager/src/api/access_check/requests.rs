@@ -294,12 +294,12 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::MuteWebhook => with!(|it: MuteWebhookRequest| {
             check.call.detail =
                 muster_types::show::duration(std::time::Duration::from_millis(it.duration_ms));
-            check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())
+            check.name(&muster_types::name::check_name(&it.name).unwrap_or_default())
         }),
         Rpc::RemoveToken | Rpc::ConfirmToken | Rpc::RemoveWebhook | Rpc::TestWebhook => {
             with!(|it: AccessObjectName| {
                 // A user may have pasted a token or a URL instead of its name.
-                check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())
+                check.name(&muster_types::name::check_name(&it.name).unwrap_or_default())
             })
         }
         _ => check.role(AccessRole::Admin, "this call")?,

@@ -21,6 +21,7 @@ use muster_types::{
     cluster_image::ImageVariant,
     endpoint::Protocol,
     id::ServiceId,
+    name::is_valid_name,
     network::NetworkSpec,
     parse::QuotedInput,
     pin::{self, Resolution, ResolveError},
@@ -53,7 +54,7 @@ use crate::{
 const CONCURRENT_MAX: usize = 16;
 
 pub(super) fn check_name(name: &str) -> Result<(), Status> {
-    if stack::is_valid_name(name) {
+    if is_valid_name(name) {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(

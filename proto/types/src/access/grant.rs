@@ -4,9 +4,9 @@ use std::{fmt, ops::RangeInclusive, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use super::named_enum;
 use crate::{
     mount::plain_path,
+    named_enum::named_enum,
     parse::{self, ParseError},
     route::wildcard_of,
 };

@@ -138,7 +138,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", value_parser = muster_types::access::session_length)]
     pub session_max: Option<Duration>,
     /// Name of the cluster in notifications and in the dashboard, or none (default)
-    #[arg(long, value_parser = muster_types::access::check_name)]
+    #[arg(long, value_parser = muster_types::name::check_name)]
     pub name: Option<String>,
     /// Receiver of all logs of containers: a URL, secret:NAME of a secret with the URL, or none (default)
     ///

@@ -15,9 +15,7 @@ use muster_compose::{
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
 use muster_types::{
-    parse::QuotedInput,
-    project, show,
-    stack::{self, REQUEST_BYTES_MAX},
+    name::is_valid_name, parse::QuotedInput, project, show, stack::REQUEST_BYTES_MAX,
 };
 use prost::Message as _;
 
@@ -351,7 +349,7 @@ pub(in crate::commands) fn check_context(
 
 /// Checks the name of a stack, which becomes the prefix of the names of its objects.
 pub(in crate::commands) fn check_name(name: &str) -> Result<(), Error> {
-    if stack::is_valid_name(name) {
+    if is_valid_name(name) {
         return Ok(());
     }
     Err(Error::Usage(format!(

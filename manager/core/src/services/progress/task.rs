@@ -1,7 +1,7 @@
 //! Judges what the state of one task means for a change.
 
 use muster_types::{
-    members::BudgetExceeded, progress::ProgressState, task::Task, task_state::DesiredState,
+    budget::BudgetExceeded, progress::ProgressState, task::Task, task_state::DesiredState,
     waiting::WaitingReason,
 };
 
