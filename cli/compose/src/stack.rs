@@ -18,7 +18,7 @@ use crate::{Dialect, finding::Location};
 /// Label of all objects of a stack, as `docker stack` sets it.
 pub const NAMESPACE_LABEL: &str = muster_types::service::STACK_LABEL;
 /// Label of a service with the image as the file has it.
-pub const IMAGE_LABEL: &str = "com.docker.stack.image";
+pub const IMAGE_LABEL: &str = muster_types::service::IMAGE_LABEL;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stack {

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    changed_keys,
     engine_options::EngineOptions,
     file::{FileLayout, FileMount},
     health::{HealthPolicy, HealthTiming},
@@ -194,5 +195,69 @@ impl ContainerSpec {
         const CHARS: usize = 11;
         let id = task.to_string();
         id[id.len().saturating_sub(CHARS)..].to_lowercase()
+    }
+
+    /// Returns the keys of the settings that differ in `after`.
+    pub(crate) fn changed_keys(&self, after: &Self) -> Vec<&'static str> {
+        let Self {
+            // The image is reported with its value.
+            image: _,
+            pin: _,
+            labels,
+            entrypoint,
+            args,
+            env,
+            workdir,
+            user,
+            hostname,
+            mounts,
+            read_only,
+            init,
+            cap_add,
+            cap_drop,
+            ulimits,
+            stop_signal,
+            stop_grace_period,
+            health,
+            health_timing,
+            checks,
+            hosts,
+            dns,
+            files,
+            options,
+            no_new_privileges,
+        } = self;
+        let is_health_changed = *health != after.health
+            || *health_timing != after.health_timing
+            || *checks != after.checks;
+        let mut keys = changed_keys::select(&[
+            ("entrypoint", *entrypoint != after.entrypoint),
+            ("command", *args != after.args),
+            ("environment", *env != after.env),
+            ("labels", *labels != after.labels),
+            ("working_dir", *workdir != after.workdir),
+            ("user", *user != after.user),
+            ("hostname", *hostname != after.hostname),
+            ("volumes", *mounts != after.mounts),
+            ("secrets or configs", *files != after.files),
+            ("read_only", *read_only != after.read_only),
+            ("init", *init != after.init),
+            ("cap_add", *cap_add != after.cap_add),
+            ("cap_drop", *cap_drop != after.cap_drop),
+            ("ulimits", *ulimits != after.ulimits),
+            ("dns", *dns != after.dns),
+            ("extra_hosts", *hosts != after.hosts),
+            ("stop_signal", *stop_signal != after.stop_signal),
+            (
+                "stop_grace_period",
+                *stop_grace_period != after.stop_grace_period,
+            ),
+            ("healthcheck", is_health_changed),
+            ("privileges", *no_new_privileges != after.no_new_privileges),
+        ]);
+        keys.extend(options.changed_keys(&after.options));
+        // The first key of the options is `privileges` too.
+        keys.dedup();
+        keys
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::privileges::Privileges;
+use crate::{changed_keys, privileges::Privileges};
 
 /// The kernel accepts adjustments from minus this number to this number.
 pub const OOM_SCORE_MAX: i32 = 1000;
@@ -40,6 +40,34 @@ impl EngineOptions {
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the keys of the settings that differ in `after`.
+    pub(crate) fn changed_keys(&self, after: &Self) -> Vec<&'static str> {
+        let Self {
+            sysctls,
+            log,
+            tty,
+            stdin_open,
+            groups,
+            oom_score_adj,
+            host_network,
+            no_network,
+            network_of,
+            privileges,
+        } = self;
+        let is_network_changed = *host_network != after.host_network
+            || *no_network != after.no_network
+            || *network_of != after.network_of;
+        changed_keys::select(&[
+            ("privileges", *privileges != after.privileges),
+            ("sysctls", *sysctls != after.sysctls),
+            ("logging", *log != after.log),
+            ("oom_score_adj", *oom_score_adj != after.oom_score_adj),
+            ("network_mode", is_network_changed),
+            ("tty", *tty != after.tty || *stdin_open != after.stdin_open),
+            ("group_add", *groups != after.groups),
+        ])
     }
 }
 

@@ -12,6 +12,7 @@ pub mod audit;
 pub mod backup;
 pub mod budget;
 pub mod canary;
+mod changed_keys;
 pub mod cluster;
 pub mod cluster_image;
 pub mod consent;

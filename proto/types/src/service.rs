@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     as_written::AsWritten,
+    changed_keys,
     container::ContainerSpec,
     endpoint::{EndpointSpec, PortConfig},
     id::ServiceId,
@@ -28,6 +29,8 @@ pub const REPLICAS_MAX: u32 = 10_000;
 
 /// Label by which Docker's stacks mark their objects.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Label of a service in a stack, with the image as the Compose file has it.
+pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 /// With the value `true`, the service may stop when a host is lost.
 pub const MAY_STOP_LABEL: &str = "muster.may_stop";
 
@@ -188,6 +191,60 @@ impl ServiceSpec {
         let Template { spec, host_ports } = template;
         *spec == self.task && host_ports.iter().eq(self.endpoint.host_ports())
     }
+
+    /// Returns the Compose keys of the settings that differ in `after`, except the image and the number of replicas.
+    #[must_use]
+    pub fn changed_keys(&self, after: &Self) -> Vec<&'static str> {
+        let Self {
+            // An update cannot change the name.
+            name: _,
+            labels,
+            runs,
+            role,
+            task,
+            mode,
+            update,
+            rollback,
+            endpoint,
+            // The spelling of a setting has no effect.
+            as_written: _,
+            credentials,
+        } = self;
+        let EndpointSpec {
+            ports,
+            mode: endpoint_mode,
+            routes,
+        } = endpoint;
+        let has_same_replicas = mode.replicas().unwrap_or(0) == after.mode.replicas().unwrap_or(0);
+        let are_labels_changed =
+            labels_without_image(labels).ne(labels_without_image(&after.labels));
+        let mut keys = changed_keys::select(&[
+            ("max_concurrent", has_same_replicas && *mode != after.mode),
+            ("deploy.labels", are_labels_changed),
+            ("schedule", runs.schedule() != after.runs.schedule()),
+            (
+                "before_update",
+                runs.before_update() != after.runs.before_update(),
+            ),
+        ]);
+        keys.extend(task.changed_keys(&after.task));
+        keys.extend(changed_keys::select(&[
+            ("update_config", *update != after.update),
+            ("rollback_config", *rollback != after.rollback),
+            ("ports", *ports != after.endpoint.ports),
+            ("routes", *routes != after.endpoint.routes),
+            ("endpoint_mode", *endpoint_mode != after.endpoint.mode),
+            ("held for Swarm", *role != after.role),
+            ("registry credentials", *credentials != after.credentials),
+        ]));
+        keys
+    }
+}
+
+fn labels_without_image(
+    labels: &BTreeMap<String, String>,
+) -> impl Iterator<Item = (&String, &String)> {
+    labels.iter().filter(|(key, _)| key.as_str() != IMAGE_LABEL)
 }
 
 /// The spec before the last change, for a rollback.

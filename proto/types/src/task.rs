@@ -6,6 +6,7 @@ use std::{fmt, net::IpAddr, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    changed_keys,
     container::ContainerSpec,
     endpoint::PortConfig,
     id::{NodeId, ServiceId, TaskId},
@@ -95,6 +96,33 @@ impl TaskSpec {
         self.networks
             .iter()
             .map(|attachment| attachment.network.as_str())
+    }
+
+    /// Returns the keys of the settings that differ in `after`.
+    pub(crate) fn changed_keys(&self, after: &Self) -> Vec<&'static str> {
+        let Self {
+            container,
+            resources,
+            restart,
+            placement,
+            force_update,
+            on_isolation,
+            networks,
+            is_lenient,
+        } = self;
+        let mut keys = container.changed_keys(&after.container);
+        keys.extend(changed_keys::select(&[
+            ("networks", *networks != after.networks),
+            ("resources", *resources != after.resources),
+            (
+                "restart_policy",
+                *restart != after.restart || *is_lenient != after.is_lenient,
+            ),
+            ("placement", *placement != after.placement),
+            ("on_isolation", *on_isolation != after.on_isolation),
+            ("forced restart", *force_update != after.force_update),
+        ]));
+        keys
     }
 }
 

@@ -62,74 +62,8 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let [old, new] = [before.mode, after.mode].map(|mode| mode.replicas().unwrap_or(0));
     if old != new {
         found.push(format!("replicas {old} -> {new}"));
-    } else if before.mode != after.mode {
-        found.push("max_concurrent".to_owned());
     }
-    // The image has a label in a stack.
-    let labels = |spec: &ServiceSpec| {
-        let mut labels = spec.labels.clone();
-        labels.remove("com.docker.stack.image");
-        labels
-    };
-    if labels(before) != labels(after) {
-        found.push("deploy.labels".to_owned());
-    }
-    if before.runs.schedule() != after.runs.schedule() {
-        found.push("schedule".to_owned());
-    }
-    if before.runs.before_update() != after.runs.before_update() {
-        found.push("before_update".to_owned());
-    }
-    macro_rules! compare {
-        ($($name:literal: $($($field:ident).+)|+,)*) => {$(
-            if $(before.$($field).+ != after.$($field).+)||+ {
-                found.push($name.to_owned());
-            }
-        )*};
-    }
-    compare! {
-        "entrypoint": task.container.entrypoint,
-        "command": task.container.args,
-        "environment": task.container.env,
-        "labels": task.container.labels,
-        "working_dir": task.container.workdir,
-        "user": task.container.user,
-        "hostname": task.container.hostname,
-        "volumes": task.container.mounts,
-        "secrets or configs": task.container.files,
-        "read_only": task.container.read_only,
-        "init": task.container.init,
-        "cap_add": task.container.cap_add,
-        "cap_drop": task.container.cap_drop,
-        "ulimits": task.container.ulimits,
-        "dns": task.container.dns,
-        "extra_hosts": task.container.hosts,
-        "stop_signal": task.container.stop_signal,
-        "stop_grace_period": task.container.stop_grace_period,
-        "healthcheck": task.container.health | task.container.health_timing | task.container.checks,
-        "privileges": task.container.options.privileges | task.container.no_new_privileges,
-        "sysctls": task.container.options.sysctls,
-        "logging": task.container.options.log,
-        "oom_score_adj": task.container.options.oom_score_adj,
-        "network_mode": task.container.options.host_network
-            | task.container.options.no_network
-            | task.container.options.network_of,
-        "tty": task.container.options.tty | task.container.options.stdin_open,
-        "group_add": task.container.options.groups,
-        "networks": task.networks,
-        "resources": task.resources,
-        "restart_policy": task.restart | task.is_lenient,
-        "placement": task.placement,
-        "on_isolation": task.on_isolation,
-        "forced restart": task.force_update,
-        "update_config": update,
-        "rollback_config": rollback,
-        "ports": endpoint.ports,
-        "routes": endpoint.routes,
-        "endpoint_mode": endpoint.mode,
-        "held for Swarm": role,
-        "registry credentials": credentials,
-    }
+    found.extend(before.changed_keys(after).into_iter().map(str::to_owned));
     found
 }
 
@@ -150,6 +84,20 @@ mod tests {
         assert_eq!(
             Change::of_service(Some(&before), &after).summary(),
             "image app:1 -> app:2@abababababab, replicas 1 -> 4, environment"
+        );
+    }
+
+    #[test]
+    fn a_key_of_several_fields_is_named_once() {
+        let before = ServiceSpec::new("web", "app:1");
+        let mut after = before.clone();
+        after.task.container.no_new_privileges = Some(false);
+        after.task.container.options.privileges.host_pid = true;
+        after.task.container.options.stdin_open = true;
+        after.task.force_update = 1;
+        assert_eq!(
+            Change::of_service(Some(&before), &after).summary(),
+            "privileges, tty, forced restart"
         );
     }
 }
