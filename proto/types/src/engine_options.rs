@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{changed_keys, privileges::Privileges};
+use crate::{changed_keys, parse::ParseError, privileges::Privileges};
 
 /// The kernel accepts adjustments from minus this number to this number.
 pub const OOM_SCORE_MAX: i32 = 1000;
@@ -80,7 +80,34 @@ pub struct LogDriver {
     pub options: BTreeMap<String, String>,
 }
 
+/// Parses an OOM score adjustment, such as `-500`.
+pub fn oom_score(text: &str) -> Result<i32, ParseError> {
+    let score = text.parse().ok().filter(|_| !text.starts_with('+'));
+    let score = score.filter(|score| (-OOM_SCORE_MAX..=OOM_SCORE_MAX).contains(score));
+    score.ok_or_else(|| {
+        ParseError::new(
+            "OOM score adjustment",
+            text,
+            "it is not a number in the kernel's range",
+            format!("write a whole number from -{OOM_SCORE_MAX} to {OOM_SCORE_MAX}"),
+        )
+    })
+}
+
 /// Returns whether a sysctl that a container may set belongs to its IPC namespace.
 pub(crate) fn is_ipc_sysctl(name: &str) -> bool {
     !name.starts_with("net.") && name != "kernel.domainname"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::check;
+
+    #[test]
+    fn scores_can_be_negative() {
+        assert_eq!(oom_score("-1000"), Ok(-1000));
+        assert_eq!(oom_score("0"), Ok(0));
+        check::rejected(oom_score, &["", "1001", "-1001", "+1", "1.5", "high"]);
+    }
 }

@@ -53,7 +53,7 @@ pub use key_value::key_value;
 pub use memory::{memory, system_memory};
 pub use mount::mount;
 pub use network::{attachment, host_entry, ip, ipv4, subnet};
-pub use number::{oom_score, ratio, replicas, scale, whole};
+pub use number::{ratio, replicas, scale, whole};
 pub use pair::{log_option, sysctl};
 pub use port::port;
 pub use registry::registry;

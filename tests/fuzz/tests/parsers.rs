@@ -8,6 +8,7 @@ use muster_proto::unlock_key::UnlockKey;
 use muster_types::{
     access::{Grant, GrantKind},
     backup::{BackupMethod, Retention, S3Credentials, StoreLocation},
+    engine_options::oom_score,
     id::TaskId,
     parse::{self, ParseError},
     placeholder::content,
@@ -77,7 +78,7 @@ fn fuzz_quantities() {
     round_trips(&["0.5", "12"], parse::cpus, |nanos| show::cpus(*nanos));
     round_trips(&["1.5g", "64MiB"], parse::memory, ToString::to_string);
     explains(&["10%"], parse::percent);
-    explains(&["-500"], parse::oom_score);
+    explains(&["-500"], oom_score);
     explains(&["nofile=1024:2048", "nproc=-1"], parse::ulimit);
     explains(&["SIGTERM", "RTMIN+3", "9"], parse::signal);
 }

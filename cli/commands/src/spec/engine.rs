@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_types::privileges::{self, Device};
 use muster_types::{
-    engine_options::{EngineOptions, LogDriver},
+    engine_options::{EngineOptions, LogDriver, oom_score},
     parse,
 };
 
@@ -30,7 +30,7 @@ pub struct EngineFlags {
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::log_option)]
     pub log_opt: Vec<(String, String)>,
     /// OOM score adjustment, from -1000 (never killed) to 1000 (default 0)
-    #[arg(long, value_name = "SCORE", value_parser = parse::oom_score, allow_negative_numbers = true)]
+    #[arg(long, value_name = "SCORE", value_parser = oom_score, allow_negative_numbers = true)]
     pub oom_score_adj: Option<i32>,
 
     /// Give the containers all capabilities and devices of their host

@@ -7,7 +7,7 @@ use muster_types::{
     as_written::AsWritten,
     container::{ContainerSpec, DnsConfig, Ulimit},
     endpoint::EndpointSpec,
-    engine_options::{EngineOptions, LogDriver},
+    engine_options::{EngineOptions, LogDriver, oom_score},
     file::FileKind,
     health::{HealthPolicy, HealthTiming},
     isolation::OnIsolation,
@@ -202,7 +202,7 @@ fn engine_options(fields: &FieldReader<'_>, findings: &mut Findings) -> EngineOp
             .to_owned(),
         options: logging.pairs("options", findings),
     });
-    let score = fields.parse("oom_score_adj", parse::oom_score, findings);
+    let score = fields.parse("oom_score_adj", oom_score, findings);
     EngineOptions {
         sysctls: fields.pairs("sysctls", findings),
         log: log.unwrap_or_default(),

@@ -3,7 +3,7 @@
 use std::{fmt::Display, ops::RangeInclusive};
 
 use super::{ParseError, is_negative};
-use crate::{engine_options::OOM_SCORE_MAX, service::REPLICAS_MAX};
+use crate::service::REPLICAS_MAX;
 
 /// Parses a whole number such as `3` within the given bounds.
 pub fn whole<N>(text: &str, bounds: RangeInclusive<N>) -> Result<N, ParseError>
@@ -49,20 +49,6 @@ where
     }
 }
 
-/// Parses an OOM score adjustment, such as `-500`.
-pub fn oom_score(text: &str) -> Result<i32, ParseError> {
-    let score = text.parse().ok().filter(|_| !text.starts_with('+'));
-    let score = score.filter(|score| (-OOM_SCORE_MAX..=OOM_SCORE_MAX).contains(score));
-    score.ok_or_else(|| {
-        ParseError::new(
-            "OOM score adjustment",
-            text,
-            "it is not a number in the kernel's range",
-            format!("write a whole number from -{OOM_SCORE_MAX} to {OOM_SCORE_MAX}"),
-        )
-    })
-}
-
 /// Parses `web=5` for `service scale`: the service and its number of replicas.
 pub fn scale(text: &str) -> Result<(String, u32), ParseError> {
     let reject = |wrong: String| ParseError::new("scale", text, wrong, "write it like web=5");
@@ -97,13 +83,6 @@ pub fn ratio(text: &str) -> Result<f32, ParseError> {
 #[cfg(test)]
 mod tests {
     use super::{super::check, *};
-
-    #[test]
-    fn scores_can_be_negative() {
-        assert_eq!(oom_score("-1000"), Ok(-1000));
-        assert_eq!(oom_score("0"), Ok(0));
-        check::rejected(oom_score, &["", "1001", "-1001", "+1", "1.5", "high"]);
-    }
 
     #[test]
     fn counts() {

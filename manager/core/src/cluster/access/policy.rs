@@ -40,6 +40,29 @@ const NAMESPACED_SYSCTLS: [&str; 5] = [
     "fs.mqueue.",
 ];
 
+/// Returns the keys of a Compose file for which [`PolicyCheck`] requires a guarded setting.
+fn key_of_setting(setting: GuardedSetting) -> &'static str {
+    match setting {
+        GuardedSetting::HostNetwork => "network_mode",
+        GuardedSetting::HostDns => "dns",
+        GuardedSetting::VolumeDriver => "volumes",
+        GuardedSetting::LogDriver => "logging",
+        GuardedSetting::Priority => "oom_score_adj or ulimits",
+        GuardedSetting::Sysctls => "sysctls",
+        GuardedSetting::NewPrivileges | GuardedSetting::SecurityOptions => "security_opt",
+        GuardedSetting::DeviceFiles => "tmpfs",
+        GuardedSetting::Subnets => "networks",
+        GuardedSetting::Aliases => "its name, hostname or aliases",
+        GuardedSetting::TraefikLabels => "labels",
+        GuardedSetting::ForwardAuth => "x-muster.routes",
+        GuardedSetting::Resources => "resources",
+        GuardedSetting::Privileged => "privileged",
+        GuardedSetting::HostPid => "pid",
+        GuardedSetting::HostIpc => "ipc",
+        GuardedSetting::ForeignBackups => "x-muster.backup",
+    }
+}
+
 /// Collects the missing grants of one request.
 #[derive(Debug)]
 pub struct PolicyCheck<'a> {

@@ -6,9 +6,11 @@ use std::{
 };
 
 use muster_types::{
-    access::{Grant, GrantKind, GuardedSetting},
+    access::{Grant, GrantKind},
     show::shell_word,
 };
+
+use super::key_of_setting;
 
 /// Maximum number of grants in one message.
 const SHOWN_MAX: usize = 20;
@@ -69,27 +71,5 @@ fn key(grant: &Grant) -> &'static str {
         GrantKind::Device => "devices",
         GrantKind::Image => "image",
         GrantKind::Setting => grant.value.parse().map_or("a setting", key_of_setting),
-    }
-}
-
-fn key_of_setting(setting: GuardedSetting) -> &'static str {
-    match setting {
-        GuardedSetting::HostNetwork => "network_mode",
-        GuardedSetting::HostDns => "dns",
-        GuardedSetting::VolumeDriver => "volumes",
-        GuardedSetting::LogDriver => "logging",
-        GuardedSetting::Priority => "oom_score_adj or ulimits",
-        GuardedSetting::Sysctls => "sysctls",
-        GuardedSetting::NewPrivileges | GuardedSetting::SecurityOptions => "security_opt",
-        GuardedSetting::DeviceFiles => "tmpfs",
-        GuardedSetting::Subnets => "networks",
-        GuardedSetting::Aliases => "its name, hostname or aliases",
-        GuardedSetting::TraefikLabels => "labels",
-        GuardedSetting::ForwardAuth => "x-muster.routes",
-        GuardedSetting::Resources => "resources",
-        GuardedSetting::Privileged => "privileged",
-        GuardedSetting::HostPid => "pid",
-        GuardedSetting::HostIpc => "ipc",
-        GuardedSetting::ForeignBackups => "x-muster.backup",
     }
 }
