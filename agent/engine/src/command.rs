@@ -1,73 +1,33 @@
 //! A command in a container, which a process of its own runs. The daemon gives it the command as a file
 //! in the container's directory, and its input and output as open files.
 
+mod definition;
 mod supervise;
 
 use std::{
     fs::{self, File},
     io::ErrorKind,
-    os::{
-        fd::{AsFd, OwnedFd},
-        unix::net::UnixListener,
-    },
+    os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
-    time::Duration,
 };
 
 use libcontainer::{container::builder::ContainerBuilder, syscall::syscall::SyscallType};
 use nix::unistd::{Pid, getpid};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use serde::{Deserialize, Serialize};
 
+pub use self::definition::Command;
 use self::supervise::Supervisor;
 use crate::{
     Control, ControlRequest, Definition, Error, Result, ShimMessage, StartedContainer, containers,
     init::Reaper,
     shim::{self, OCI},
-    spec, stdio, users,
+    spec, stdio,
+    terminal::Console,
+    users,
     workload::{self, Workload},
 };
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TerminalSize {
-    pub rows: u16,
-    pub columns: u16,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Command {
-    pub args: Vec<String>,
-    /// Additional entries `KEY=value`.
-    pub env: Vec<String>,
-    /// `None` stands for those of the container.
-    pub user: Option<String>,
-    pub workdir: Option<String>,
-    pub terminal: Option<TerminalSize>,
-    /// Outlasts the daemon's interest.
-    pub is_detached: bool,
-    /// All capabilities, and no restrictions of system calls.
-    pub is_privileged: bool,
-    /// All processes of the command are killed after this time. Until then it runs without the daemon, too.
-    pub timeout: Option<Duration>,
-}
-
-impl Command {
-    /// Writes the command into the container's directory. Returns the arguments of the process that runs
-    /// it. Its standard input is a [`Control`].
-    pub fn write(&self, dir: &Path, number: u64) -> std::io::Result<[std::ffi::OsString; 4]> {
-        let file = dir.join(format!("command-{number:016x}"));
-        containers::write_json(&file, self)?;
-        Ok([
-            crate::PROCESS.into(),
-            crate::COMMAND.into(),
-            dir.into(),
-            file.into(),
-        ])
-    }
-}
 
 pub(crate) fn run(dir: &Path, file: &Path) -> ExitCode {
     nix::sys::stat::umask(shim::UMASK);
@@ -227,30 +187,5 @@ impl Drop for CommandDir {
     fn drop(&mut self) {
         // It goes with the container otherwise.
         let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
-/// The place where `libcontainer` delivers a terminal.
-pub(crate) struct Console {
-    listener: UnixListener,
-    pub(crate) path: PathBuf,
-}
-
-impl Console {
-    pub(crate) fn listen(dir: &Path) -> std::io::Result<Self> {
-        // The path of a socket is short, and that of the directory may be long.
-        std::env::set_current_dir(dir)?;
-        let name = format!("console-{}", getpid());
-        let _ = fs::remove_file(&name);
-        let listener = UnixListener::bind(&name)?;
-        let path = dir.join(&name);
-        std::env::set_current_dir("/")?;
-        Ok(Self { listener, path })
-    }
-
-    pub(crate) fn accept(self) -> std::io::Result<OwnedFd> {
-        let (stream, _) = self.listener.accept()?;
-        let _ = fs::remove_file(&self.path);
-        shim::receive_terminal(&stream)
     }
 }

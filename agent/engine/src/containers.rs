@@ -30,7 +30,7 @@ use muster_files::{Durability, write_atomically};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Definition, Error, Result, StartedContainer, cgroup, shim};
+use crate::{Definition, Error, PortReservation, Result, cgroup};
 
 /// Prefixes of directories that are no containers yet, or no more.
 const NEW: &str = "new-";
@@ -44,6 +44,25 @@ pub(crate) const EXIT: &str = "exit.json";
 
 /// Exit code of a process that was killed with SIGKILL.
 const EXIT_KILLED: i32 = 137;
+
+/// The daemon's signals to a shim. A host that shuts down with containers still running sends the first one too.
+pub(crate) const STOP: Signal = Signal::TERM;
+pub(crate) const KILL: Signal = Signal::USR1;
+
+/// A container whose process runs, or is about to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StartedContainer {
+    pub boot_id: String,
+    pub shim: u32,
+    /// The container's first process, as the host numbers it.
+    pub process: u32,
+    /// With the ports that the kernel has chosen.
+    pub ports: Vec<PortReservation>,
+    /// The shim's file descriptor for the container's standard input, if that is open. Earlier versions do
+    /// not report it.
+    pub input: Option<i32>,
+}
 
 /// The exit of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -246,12 +265,12 @@ impl Containers {
 
     /// Sends the stop signal to the container's first process. Returns false if it does not run.
     pub fn stop(&self, id: &str) -> Result<bool> {
-        self.signal(id, shim::STOP)
+        self.signal(id, STOP)
     }
 
     /// Kills the container's processes. Returns false if it does not run.
     pub fn kill(&self, id: &str) -> Result<bool> {
-        self.signal(id, shim::KILL)
+        self.signal(id, KILL)
     }
 
     fn signal(&self, id: &str, signal: Signal) -> Result<bool> {

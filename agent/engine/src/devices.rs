@@ -5,7 +5,19 @@ use std::{fs::File, io, os::fd::AsRawFd, path::Path};
 
 use nix::libc;
 
-use crate::spec::DEVICES;
+/// Character devices that every container may use, as major and minor number: null, zero, full,
+/// random, urandom, the terminals, and those of the container's own `/dev/pts`.
+pub(crate) const DEVICES: [(i64, Option<i64>); 9] = [
+    (1, Some(3)),
+    (1, Some(5)),
+    (1, Some(7)),
+    (1, Some(8)),
+    (1, Some(9)),
+    (5, Some(0)),
+    (5, Some(1)),
+    (5, Some(2)),
+    (136, None),
+];
 
 /// An instruction of eBPF (`struct bpf_insn`).
 #[repr(C)]

@@ -36,6 +36,7 @@ mod shim;
 mod spec;
 mod stdio;
 mod sysctls;
+mod terminal;
 mod users;
 mod volume;
 mod workload;
@@ -48,8 +49,8 @@ use std::{
 
 pub use self::{
     cgroup::remove_parent,
-    command::{Command, TerminalSize},
-    containers::{ContainerTimes, Containers, Exit, LossReason, State},
+    command::Command,
+    containers::{ContainerTimes, Containers, Exit, LossReason, StartedContainer, State},
     control::{Control, ControlRequest, ShimMessage},
     definition::{
         Definition, DeviceNode, HostAccess, Interface, Limits, LogLimits, Mount, MountSource,
@@ -59,8 +60,9 @@ pub use self::{
     log::{Line, Reader, newest_log},
     own_binary::OwnBinary,
     processes::signal_command,
-    shim::{ShimReport, StartedContainer},
+    shim::ShimReport,
     spec::capabilities,
+    terminal::TerminalSize,
 };
 
 /// First argument of the processes that the engine starts from its own binary.

@@ -11,9 +11,7 @@ mod prepare;
 
 use std::{
     fs::{self, File, TryLockError},
-    io::{self, IoSliceMut, Write},
-    mem::MaybeUninit,
-    os::{fd::OwnedFd, unix::net::UnixStream},
+    io::{self, Write},
     path::Path,
     process::ExitCode,
     thread::sleep,
@@ -28,35 +26,12 @@ use nix::{
     },
     unistd::setsid,
 };
-use rustix::{
-    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
-    process::Signal,
-};
 use serde::{Deserialize, Serialize};
 
-use crate::{Definition, Error, PortReservation, Result, cgroup, containers, root};
+use crate::{Definition, Error, Result, cgroup, containers, root};
 
 /// Directory of `libcontainer` in the container's directory.
 pub(crate) const OCI: &str = "oci";
-
-/// Orders of the daemon. A host that shuts down with containers still running sends the first one too.
-pub(crate) const STOP: Signal = Signal::TERM;
-pub(crate) const KILL: Signal = Signal::USR1;
-
-/// A container whose process runs, or is about to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StartedContainer {
-    pub boot_id: String,
-    pub shim: u32,
-    /// The container's first process, as the host numbers it.
-    pub process: u32,
-    /// With the ports that the kernel has chosen.
-    pub ports: Vec<PortReservation>,
-    /// The shim's file descriptor for the container's standard input, if that is open. Earlier versions do
-    /// not report it.
-    pub input: Option<i32>,
-}
 
 /// The shim's only line of output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,18 +145,4 @@ pub(crate) fn code(status: WaitStatus) -> i32 {
         // `waitpid` returns others only if they are requested.
         _ => 255,
     }
-}
-
-/// Receives the master side of a terminal that `libcontainer` has opened in the container.
-pub(crate) fn receive_terminal(stream: &UnixStream) -> io::Result<OwnedFd> {
-    let mut name = [0; 64];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let name = &mut [IoSliceMut::new(&mut name)];
-    recvmsg(stream, name, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
-    let terminal = ancillary.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut carried) => carried.next(),
-        _ => None,
-    });
-    terminal.ok_or_else(|| io::Error::other("the container has no terminal"))
 }

@@ -6,8 +6,8 @@ use rustix::thread::CapabilitySet;
 use serde_json::{Value, json};
 
 use crate::{
-    Definition, Limits, Network, Rlimit, cgroup, command::Command, host::Controllers, sysctls,
-    users::UserIds,
+    Command, Definition, Limits, Network, Rlimit, cgroup, devices::DEVICES, host::Controllers,
+    sysctls, users::UserIds,
 };
 
 /// All capabilities, in the kernel's order.
@@ -278,20 +278,6 @@ fn resources(limits: &Limits) -> Value {
 fn counts_swap() -> bool {
     Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists()
 }
-
-/// Character devices that every container may use, as major and minor number: null, zero, full,
-/// random, urandom, the terminals, and those of the container's own `/dev/pts`.
-pub(crate) const DEVICES: [(i64, Option<i64>); 9] = [
-    (1, Some(3)),
-    (1, Some(5)),
-    (1, Some(7)),
-    (1, Some(8)),
-    (1, Some(9)),
-    (5, Some(0)),
-    (5, Some(1)),
-    (5, Some(2)),
-    (136, None),
-];
 
 /// Everything is forbidden first. Nodes may be made, but not opened.
 fn devices() -> Vec<Value> {

@@ -14,13 +14,12 @@ use nix::{
 };
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use super::{OCI, StartedContainer, mounts, prepare};
+use super::{OCI, mounts, prepare};
 use crate::{
-    Definition, Error, Network, Result, cgroup,
-    command::Console,
-    containers, devices,
+    Definition, Error, Network, Result, StartedContainer, cgroup, containers, devices,
     init::Reaper,
     ipc, network, ports, rlimits, root, spec, stdio, sysctls,
+    terminal::Console,
     users::{self, UserIds},
     workload::{self, Workload},
 };

@@ -21,7 +21,7 @@ use rustix::{
     process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
 };
 
-use super::{KILL, STOP, clean_up, code, create::CreatedContainer};
+use super::{clean_up, code, create::CreatedContainer};
 use crate::{Definition, Exit, cgroup, containers, log::Writer, network};
 
 const BLOCK_BYTES: usize = 16 * 1024;
@@ -213,10 +213,10 @@ impl Follower {
     fn obey(&mut self, signals: &SignalFd) -> io::Result<()> {
         while let Some(order) = signals.read_signal()? {
             let order = i32::try_from(order.ssi_signo).unwrap_or_default();
-            let signal = if order == STOP.as_raw() {
+            let signal = if order == containers::STOP.as_raw() {
                 self.was_stopped = true;
                 self.stop_signal
-            } else if order == KILL.as_raw() {
+            } else if order == containers::KILL.as_raw() {
                 Signal::KILL
             } else {
                 continue;
