@@ -8,6 +8,7 @@
 
 mod backup;
 mod control;
+mod encryption;
 mod freezer;
 mod images;
 mod repository;

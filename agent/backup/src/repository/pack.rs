@@ -1,44 +1,25 @@
 //! Writes blobs, packs and indexes in restic's format, without the library.
 //!
 //! The upload of [sparse files](crate::backup) needs this, because the library stores only what its own chunker has
-//! read, including the holes. The locks use this module's encryption too. A pack is always written before the index
-//! that names it, and a blob that the repository already has is not written again.
+//! read, including the holes. A pack is always written before the index that names it, and a blob that the repository
+//! already has is not written again.
 
 use std::collections::HashSet;
 
-use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce, aead::Aead};
-use rustic_core::{
-    DataId, FileType, Id, RusticResult, TreeId, WriteBackend,
-    repofile::{MasterKey, Node},
-};
+use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
+use rustic_core::{DataId, FileType, Id, RusticResult, TreeId, WriteBackend, repofile::Node};
 use serde_json::{Value, json};
 
 use super::IndexedRepository;
 use crate::{
-    JobError,
+    JobError, encryption,
     store::{Store, record_error},
 };
 
-pub(crate) const NONCE_BYTES: usize = 16;
 const PACK_BYTES: usize = 16 << 20;
 /// Number of blobs after which an index is written. restic reads an index file as a whole.
 const INDEX_BLOBS_MAX: usize = 50_000;
 const COMPRESSION_LEVEL: i32 = 3;
-
-pub(crate) fn cipher(key: &MasterKey) -> Aes256CtrPoly1305Aes {
-    Aes256CtrPoly1305Aes::new(Key::from_slice(
-        &[&key.encrypt[..], &key.mac.k, &key.mac.r].concat(),
-    ))
-}
-
-/// Encrypts a file or a blob.
-pub(crate) fn seal(cipher: &Aes256CtrPoly1305Aes, plain: &[u8]) -> Result<Vec<u8>, JobError> {
-    let nonce: [u8; NONCE_BYTES] = rand::random();
-    let sealed = cipher.encrypt(Nonce::from_slice(&nonce), plain);
-    let sealed =
-        sealed.map_err(|_| JobError::Other("data cannot be encrypted; report this".to_owned()))?;
-    Ok([&nonce[..], &sealed].concat())
-}
 
 fn digest(bytes: &[u8]) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
@@ -77,7 +58,7 @@ impl<'a> PackWriter<'a> {
         Self {
             repository,
             store,
-            cipher: cipher(&repository.key()),
+            cipher: encryption::cipher(&repository.key()),
             open: Default::default(),
             written: HashSet::new(),
             unindexed_packs: Vec::new(),
@@ -87,7 +68,7 @@ impl<'a> PackWriter<'a> {
     }
 
     pub(crate) fn seal(&self, plain: &[u8]) -> RusticResult<Vec<u8>> {
-        seal(&self.cipher, plain).map_err(record_error)
+        encryption::seal(&self.cipher, plain).map_err(record_error)
     }
 
     /// Adds a data blob, unless the repository has it. Returns its id.

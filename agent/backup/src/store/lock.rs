@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::Store;
 use crate::{
     JobError, Result,
-    repository::pack::{self, NONCE_BYTES},
+    encryption::{self, NONCE_BYTES},
 };
 
 /// Age at which restic calls a lock stale.
@@ -96,7 +96,7 @@ impl Lock {
     ) -> Result<std::result::Result<Self, Conflict>> {
         let held = Arc::new(HeldLock {
             store: store.clone(),
-            cipher: pack::cipher(key),
+            cipher: encryption::cipher(key),
             mode,
             file: Mutex::default(),
         });
@@ -177,7 +177,7 @@ impl HeldLock {
             username: "muster".to_owned(),
             pid: std::process::id(),
         };
-        let bytes = pack::seal(&self.cipher, &serde_json::to_vec(&lock).unwrap_or_default())?;
+        let bytes = encryption::seal(&self.cipher, &serde_json::to_vec(&lock).unwrap_or_default())?;
         let digest = ring::digest::digest(&ring::digest::SHA256, &bytes);
         let name: String = digest
             .as_ref()
