@@ -12,6 +12,7 @@ mod access;
 mod cache;
 mod daemon_json;
 mod failure;
+mod retry;
 mod server;
 mod tls;
 
@@ -31,6 +32,7 @@ pub use self::{
 pub(crate) use self::{
     cache::Cache,
     daemon_json::DaemonJson,
+    retry::RetryPolicy,
     server::{Server, Timeouts},
 };
 use crate::{

@@ -25,8 +25,8 @@ pub(crate) use self::scratch::Scratch;
 pub use self::{collect::PruneResult, index::Image};
 use crate::{
     error::ContentError,
-    pull::{ActivePulls, RetryPolicy},
-    registry::Cache,
+    pull::ActivePulls,
+    registry::{Cache, RetryPolicy},
 };
 
 const CONFIGS: &str = "configs";

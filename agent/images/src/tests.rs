@@ -12,7 +12,10 @@ mod unusual;
 
 use std::{ffi::OsString, path::Path, time::Duration};
 
-use crate::{Store, UnpackCommand, pull::RetryPolicy, registry::Timeouts};
+use crate::{
+    Store, UnpackCommand,
+    registry::{RetryPolicy, Timeouts},
+};
 
 /// The process that unpacks a layer is this test binary, running only this test. The arguments of
 /// the store follow `--`. Without them this test does nothing.
