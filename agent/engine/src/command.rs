@@ -85,7 +85,8 @@ fn start(
     )?;
     let own = CommandDir::make(dir, &definition.id).map_err(failed)?;
     let file = own.0.join("process.json");
-    let process = spec::command(command, definition, &ids);
+    let process = spec::command(command, definition, &ids)
+        .map_err(|error| Error::failed("cannot run the command", error))?;
     containers::write_json(&file, &process).map_err(failed)?;
     let base = if command.is_privileged {
         Workload::unrestricted()

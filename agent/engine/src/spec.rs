@@ -1,14 +1,31 @@
 //! The runtime spec of a container, with the defaults of Docker Engine.
+//!
+//! The builders of `oci-spec` fill unset fields with defaults of their own, such as capabilities, rlimits and mounts.
+//! None of these may reach a container, so every field that has such a default is set or cleared here.
+
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
 
+use libcontainer::oci_spec::{
+    OciSpecError,
+    runtime::{
+        Capabilities, Capability, Linux, LinuxBuilder, LinuxCapabilities, LinuxCapabilitiesBuilder,
+        LinuxCpu, LinuxDevice, LinuxDeviceBuilder, LinuxDeviceCgroup, LinuxDeviceType, LinuxMemory,
+        LinuxNamespace, LinuxNamespaceType, LinuxPids, LinuxResources, Mount, PosixRlimit,
+        PosixRlimitBuilder, PosixRlimitType, Process, ProcessBuilder, RootBuilder, Spec,
+        SpecBuilder, User, UserBuilder,
+    },
+};
 use rustix::thread::CapabilitySet;
-use serde_json::{Value, json};
 
 use crate::{
-    Command, Definition, Limits, Network, Rlimit, cgroup, devices::DEVICES, host::Controllers,
-    sysctls, users::UserIds,
+    Command, Definition, DeviceNode, HostAccess, Limits, Network, Rlimit, cgroup, devices::DEVICES,
+    host::Controllers, sysctls, users::UserIds,
 };
+
+type Result<T> = std::result::Result<T, OciSpecError>;
 
 /// All capabilities, in the kernel's order.
 const CAPABILITIES: [&str; 41] = [
@@ -131,12 +148,27 @@ pub(crate) fn setup_capabilities(definition: &Definition) -> CapabilitySet {
     needed - granted(definition)
 }
 
-fn sets(granted: CapabilitySet, for_setup: CapabilitySet) -> Value {
-    let bounding = names(granted & present());
-    let held = names((granted | for_setup) & present());
-    json!({
-        "bounding": bounding, "permitted": held, "effective": held, "inheritable": [], "ambient": [],
-    })
+fn sets(granted: CapabilitySet, for_setup: CapabilitySet) -> Result<LinuxCapabilities> {
+    let bounding = oci_capabilities(granted & present())?;
+    let held = oci_capabilities((granted | for_setup) & present())?;
+    LinuxCapabilitiesBuilder::default()
+        .bounding(bounding)
+        .permitted(held.clone())
+        .effective(held)
+        .inheritable(Capabilities::new())
+        .ambient(Capabilities::new())
+        .build()
+}
+
+fn oci_capabilities(set: CapabilitySet) -> Result<Capabilities> {
+    names(set)
+        .into_iter()
+        .map(|name| {
+            name.trim_start_matches("CAP_")
+                .parse::<Capability>()
+                .map_err(|_| OciSpecError::Other(format!("there is no capability {name}")))
+        })
+        .collect()
 }
 
 fn names(set: CapabilitySet) -> Vec<&'static str> {
@@ -166,112 +198,175 @@ pub(crate) fn container(
     root: &Path,
     late: &[LateMount],
     ids: &UserIds,
-) -> Value {
-    let mut namespaces = vec![json!({ "type": "mount" }), json!({ "type": "uts" })];
-    let host = &definition.host;
-    namespaces.extend((!host.shares_pid).then(|| json!({ "type": "pid" })));
-    if definition.ipc_group.is_some() {
-        let path = format!("/proc/{}/ns/ipc", std::process::id());
-        namespaces.push(json!({ "type": "ipc", "path": path }));
-    } else if !host.shares_ipc {
-        namespaces.push(json!({ "type": "ipc" }));
-    }
-    if definition.network != Network::Host {
-        // By path, although the process is in it already: commands join only what the spec lists.
-        let path = format!("/proc/{}/ns/net", std::process::id());
-        namespaces.push(json!({ "type": "network", "path": path }));
-    }
-    if cgroup::is_unified() {
-        namespaces.push(json!({ "type": "cgroup" }));
-    }
-    let mut spec = json!({
-        "ociVersion": "1.0.2",
-        "root": { "path": root, "readonly": definition.read_only },
-        "hostname": definition.hostname,
-        "process": {
-            "terminal": definition.terminal,
-            "user": user(ids),
-            "args": definition.args,
-            "env": environment(definition.env.iter(), ids),
-            "cwd": workdir(&definition.workdir),
-            "capabilities": sets(granted(definition), setup_capabilities(definition)),
-            "noNewPrivileges": !definition.allows_new_privileges,
-            "oomScoreAdj": definition.oom_score_adj,
-            "rlimits": definition.rlimits.iter().map(rlimit).collect::<Vec<_>>(),
-        },
-        "mounts": mounts(late),
-        "linux": {
-            "cgroupsPath": format!("/{}/{}", cgroup::PARENT, definition.id),
-            "namespaces": namespaces,
-            "resources": resources(&Controllers::of_host().enforceable(definition.limits)),
-            "sysctl": sysctls::of_other_namespaces(definition),
-            "maskedPaths": MASKED,
-            "readonlyPaths": read_only_paths(),
-        },
-    });
-    open_host(&mut spec, host, late);
-    spec
+) -> Result<Spec> {
+    let root = RootBuilder::default()
+        .path(root)
+        .readonly(definition.read_only)
+        .build()?;
+    let process = ProcessBuilder::default()
+        .terminal(definition.terminal)
+        .user(user(ids)?)
+        .args(definition.args.clone())
+        .env(environment(definition.env.iter(), ids))
+        .cwd(workdir(&definition.workdir))
+        .capabilities(sets(granted(definition), setup_capabilities(definition))?)
+        .no_new_privileges(!definition.allows_new_privileges)
+        .oom_score_adj(definition.oom_score_adj)
+        .rlimits(rlimits(definition)?)
+        .build()?;
+    let mut spec = SpecBuilder::default()
+        .version("1.0.2")
+        .root(root)
+        .hostname(definition.hostname.clone())
+        .process(process)
+        .mounts(mounts(&definition.host, late))
+        .linux(linux(definition, late)?)
+        .build()?;
+    spec.set_annotations(None);
+    Ok(spec)
 }
 
 /// Returns the process of a command in a container, from the container's own process.
-pub(crate) fn command(command: &Command, definition: &Definition, ids: &UserIds) -> Value {
+pub(crate) fn command(
+    command: &Command,
+    definition: &Definition,
+    ids: &UserIds,
+) -> Result<Process> {
     let env = definition.env.iter().chain(&command.env);
-    let workdir_of = command.workdir.as_ref().unwrap_or(&definition.workdir);
-    let rights = if command.is_privileged {
-        sets(present(), CapabilitySet::empty())
+    let directory = command.workdir.as_ref().unwrap_or(&definition.workdir);
+    let capabilities = if command.is_privileged {
+        sets(present(), CapabilitySet::empty())?
     } else {
-        sets(granted(definition), setup_capabilities(definition))
+        sets(granted(definition), setup_capabilities(definition))?
     };
-    let mut process = json!({
-        "terminal": command.terminal.is_some(),
-        "user": user(ids),
-        "args": command.args,
-        "env": environment(env, ids),
-        "cwd": workdir(workdir_of),
-        "capabilities": rights,
-        "oomScoreAdj": definition.oom_score_adj,
-        "rlimits": definition.rlimits.iter().map(rlimit).collect::<Vec<_>>(),
-    });
+    let mut process = ProcessBuilder::default()
+        .terminal(command.terminal.is_some())
+        .user(user(ids)?)
+        .args(command.args.clone())
+        .env(environment(env, ids))
+        .cwd(workdir(directory))
+        .capabilities(capabilities)
+        .oom_score_adj(definition.oom_score_adj)
+        .rlimits(rlimits(definition)?)
+        .build()?;
     // `libcontainer` checks whether the field is there, not what it says.
-    if !command.is_privileged && !definition.allows_new_privileges {
-        process["noNewPrivileges"] = json!(true);
-    }
-    process
+    let forbids_new_privileges = !command.is_privileged && !definition.allows_new_privileges;
+    process.set_no_new_privileges(forbids_new_privileges.then_some(true));
+    Ok(process)
 }
 
-fn user(ids: &UserIds) -> Value {
-    json!({ "uid": ids.user, "gid": ids.group, "additionalGids": ids.others })
+fn user(ids: &UserIds) -> Result<User> {
+    UserBuilder::default()
+        .uid(ids.user)
+        .gid(ids.group)
+        .additional_gids(ids.others.clone())
+        .build()
 }
 
 pub(crate) fn workdir(path: &str) -> &str {
     if path.is_empty() { "/" } else { path }
 }
 
-fn rlimit(limit: &Rlimit) -> Value {
-    let value = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
-    let name = format!("RLIMIT_{}", limit.name.to_uppercase());
-    json!({ "type": name, "soft": value(limit.soft), "hard": value(limit.hard) })
+fn rlimits(definition: &Definition) -> Result<Vec<PosixRlimit>> {
+    definition.rlimits.iter().map(rlimit).collect()
 }
 
-fn resources(limits: &Limits) -> Value {
-    let mut resources = json!({ "devices": devices() });
+fn rlimit(limit: &Rlimit) -> Result<PosixRlimit> {
+    let resource = format!("RLIMIT_{}", limit.name.to_uppercase())
+        .parse::<PosixRlimitType>()
+        .map_err(|_| OciSpecError::Other(format!("there is no ulimit {}", limit.name)))?;
+    // A negative value means no limit.
+    PosixRlimitBuilder::default()
+        .typ(resource)
+        .soft(u64::try_from(limit.soft).unwrap_or(u64::MAX))
+        .hard(u64::try_from(limit.hard).unwrap_or(u64::MAX))
+        .build()
+}
+
+fn linux(definition: &Definition, late: &[LateMount]) -> Result<Linux> {
+    let host = &definition.host;
+    let limits = Controllers::of_host().enforceable(definition.limits);
+    let mut linux = LinuxBuilder::default()
+        .cgroups_path(format!("/{}/{}", cgroup::PARENT, definition.id))
+        .namespaces(namespaces(definition))
+        .resources(resources(&limits, host)?)
+        .devices(device_nodes(host, late)?)
+        .sysctl(sysctls::of_other_namespaces(definition))
+        .masked_paths(MASKED.map(str::to_owned).to_vec())
+        .readonly_paths(read_only_paths())
+        .build()?;
+    if host.shows_system_paths {
+        linux.set_masked_paths(Some(Vec::new()));
+        linux.set_readonly_paths(Some(Vec::new()));
+    }
+    Ok(linux)
+}
+
+fn namespaces(definition: &Definition) -> Vec<LinuxNamespace> {
+    let mut namespaces = vec![
+        new_namespace(LinuxNamespaceType::Mount),
+        new_namespace(LinuxNamespaceType::Uts),
+    ];
+    if !definition.host.shares_pid {
+        namespaces.push(new_namespace(LinuxNamespaceType::Pid));
+    }
+    if definition.ipc_group.is_some() {
+        namespaces.push(current_namespace(LinuxNamespaceType::Ipc, "ipc"));
+    } else if !definition.host.shares_ipc {
+        namespaces.push(new_namespace(LinuxNamespaceType::Ipc));
+    }
+    if definition.network != Network::Host {
+        // By path, although the process is in it already: commands join only what the spec lists.
+        namespaces.push(current_namespace(LinuxNamespaceType::Network, "net"));
+    }
+    if cgroup::is_unified() {
+        namespaces.push(new_namespace(LinuxNamespaceType::Cgroup));
+    }
+    namespaces
+}
+
+fn new_namespace(kind: LinuxNamespaceType) -> LinuxNamespace {
+    let mut namespace = LinuxNamespace::default();
+    namespace.set_typ(kind);
+    namespace
+}
+
+/// Returns a namespace of this process. `file` is its name in `/proc/PID/ns`.
+fn current_namespace(kind: LinuxNamespaceType, file: &str) -> LinuxNamespace {
+    let path = format!("/proc/{}/ns/{file}", std::process::id());
+    let mut namespace = new_namespace(kind);
+    namespace.set_path(Some(PathBuf::from(path)));
+    namespace
+}
+
+fn resources(limits: &Limits, host: &HostAccess) -> Result<LinuxResources> {
+    let mut resources = LinuxResources::default();
+    resources.set_devices(Some(device_rules(host)));
     if limits.memory_bytes > 0 {
-        let memory = limits.memory_bytes;
+        let bytes = signed(limits.memory_bytes)?;
+        let mut memory = LinuxMemory::default();
+        memory.set_limit(Some(bytes));
         // No additional swap: a container over its limit is killed instead of slowing down the host.
-        resources["memory"] = if counts_swap() {
-            json!({ "limit": memory, "swap": memory })
-        } else {
-            json!({ "limit": memory })
-        };
+        memory.set_swap(counts_swap().then_some(bytes));
+        resources.set_memory(Some(memory));
     }
     if limits.processes > 0 {
-        resources["pids"] = json!({ "limit": limits.processes });
+        let mut pids = LinuxPids::default();
+        pids.set_limit(signed(limits.processes)?);
+        resources.set_pids(Some(pids));
     }
     if limits.nano_cpus > 0 {
         let quota = (limits.nano_cpus / (1_000_000_000 / CPU_PERIOD)).max(1000);
-        resources["cpu"] = json!({ "quota": quota, "period": CPU_PERIOD });
+        let mut cpu = LinuxCpu::default();
+        cpu.set_quota(Some(signed(quota)?));
+        cpu.set_period(Some(CPU_PERIOD));
+        resources.set_cpu(Some(cpu));
     }
-    resources
+    Ok(resources)
+}
+
+fn signed(limit: u64) -> Result<i64> {
+    i64::try_from(limit).map_err(|_| OciSpecError::Other(format!("the limit {limit} is too large")))
 }
 
 /// Returns whether cgroup v1 limits swap. On v2, [`cgroup::forbid_swap`] sets the limit.
@@ -279,25 +374,75 @@ fn counts_swap() -> bool {
     Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists()
 }
 
-/// Everything is forbidden first. Nodes may be made, but not opened.
-fn devices() -> Vec<Value> {
+/// Returns the rules of the devices controller. Without privileges, a container may create every node, but open only
+/// [`DEVICES`] and the devices that it was given.
+fn device_rules(host: &HostAccess) -> Vec<LinuxDeviceCgroup> {
+    if host.is_privileged {
+        return vec![allow(None, "rwm")];
+    }
+    let mut deny_all = LinuxDeviceCgroup::default();
+    deny_all.set_allow(false);
+    deny_all.set_access(Some("rwm".to_owned()));
     let mut rules = vec![
-        json!({ "allow": false, "access": "rwm" }),
-        json!({ "allow": true, "type": "c", "access": "m" }),
-        json!({ "allow": true, "type": "b", "access": "m" }),
+        deny_all,
+        allow(Some(LinuxDeviceType::C), "m"),
+        allow(Some(LinuxDeviceType::B), "m"),
     ];
-    rules.extend(DEVICES.map(|(major, minor)| {
-        let mut rule = json!({ "allow": true, "type": "c", "major": major, "access": "rwm" });
-        if let Some(minor) = minor {
-            rule["minor"] = json!(minor);
-        }
-        rule
-    }));
+    for (major, minor) in DEVICES {
+        let mut rule = allow(Some(LinuxDeviceType::C), "rwm");
+        rule.set_major(Some(major));
+        rule.set_minor(minor);
+        rules.push(rule);
+    }
+    for device in &host.devices {
+        let mut rule = allow(Some(device_type(device)), &device.access);
+        rule.set_major(Some(i64::from(device.major)));
+        rule.set_minor(Some(i64::from(device.minor)));
+        rules.push(rule);
+    }
     rules
 }
 
-fn special(target: &str, kind: &str, options: &[&str]) -> Value {
-    json!({ "destination": target, "type": kind, "source": kind, "options": options })
+/// Returns a rule that allows access to all devices of a type. `None` stands for all types.
+fn allow(kind: Option<LinuxDeviceType>, access: &str) -> LinuxDeviceCgroup {
+    let mut rule = LinuxDeviceCgroup::default();
+    rule.set_allow(true);
+    rule.set_typ(kind);
+    rule.set_access(Some(access.to_owned()));
+    rule
+}
+
+fn device_type(device: &DeviceNode) -> LinuxDeviceType {
+    if device.is_block {
+        LinuxDeviceType::B
+    } else {
+        LinuxDeviceType::C
+    }
+}
+
+/// Returns the nodes to create for the host's devices.
+fn device_nodes(host: &HostAccess, late: &[LateMount]) -> Result<Vec<LinuxDevice>> {
+    let mut nodes = Vec::new();
+    for device in &host.devices {
+        // Below a bind mount, the file is there already.
+        if late
+            .iter()
+            .any(|mount| device.path.starts_with(&mount.target))
+        {
+            continue;
+        }
+        let node = LinuxDeviceBuilder::default()
+            .path(device.path.clone())
+            .typ(device_type(device))
+            .major(i64::from(device.major))
+            .minor(i64::from(device.minor))
+            .file_mode(device.mode)
+            .uid(device.uid)
+            .gid(device.gid)
+            .build()?;
+        nodes.push(node);
+    }
+    Ok(nodes)
 }
 
 /// A bind mount in `/dev`, `/proc` or `/sys`, which has to follow the mounts of these directories.
@@ -309,115 +454,57 @@ pub(crate) struct LateMount {
     pub(crate) read_only: bool,
 }
 
-fn mounts(late: &[LateMount]) -> Vec<Value> {
+fn mounts(host: &HostAccess, late: &[LateMount]) -> Vec<Mount> {
+    let sys_options: &[&str] = if host.is_privileged {
+        &["nosuid", "noexec", "nodev"]
+    } else {
+        &["nosuid", "noexec", "nodev", "ro"]
+    };
+    let dev_options = ["nosuid", "strictatime", "mode=755", "size=65536k"];
+    let pts_options = [
+        "nosuid",
+        "noexec",
+        "newinstance",
+        "ptmxmode=0666",
+        "mode=0620",
+        "gid=5",
+    ];
     let mut mounts = vec![
         special("/proc", "proc", &["nosuid", "noexec", "nodev"]),
-        special(
-            "/dev",
-            "tmpfs",
-            &["nosuid", "strictatime", "mode=755", "size=65536k"],
-        ),
-        special(
-            "/dev/pts",
-            "devpts",
-            &[
-                "nosuid",
-                "noexec",
-                "newinstance",
-                "ptmxmode=0666",
-                "mode=0620",
-                "gid=5",
-            ],
-        ),
-        special("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
+        special("/dev", "tmpfs", &dev_options),
+        special("/dev/pts", "devpts", &pts_options),
+        special("/sys", "sysfs", sys_options),
+        special(cgroup::ROOT, "cgroup", sys_options),
+        special("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
     ];
-    let options = ["nosuid", "noexec", "nodev", "ro"];
-    mounts.push(special(cgroup::ROOT, "cgroup", &options));
-    mounts.push(special(
-        "/dev/mqueue",
-        "mqueue",
-        &["nosuid", "noexec", "nodev"],
-    ));
-    if !late
-        .iter()
-        .any(|mount| mount.target == Path::new("/dev/shm"))
-    {
-        let options = ["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"];
-        mounts.push(special("/dev/shm", "tmpfs", &options));
+    let shm = Path::new("/dev/shm");
+    if !late.iter().any(|mount| mount.target == shm) {
+        if host.shares_ipc {
+            mounts.push(oci_mount(shm, "bind", shm, &["rbind"]));
+        } else {
+            let options = ["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"];
+            mounts.push(special("/dev/shm", "tmpfs", &options));
+        }
     }
-    mounts.extend(late.iter().map(|mount| {
+    for mount in late {
         let access = if mount.read_only { "rro" } else { "rw" };
-        let options = ["rbind", &mount.propagation, access];
-        json!({
-            "destination": mount.target,
-            "type": "bind",
-            "source": mount.source,
-            "options": options,
-        })
-    }));
+        let options = ["rbind", mount.propagation.as_str(), access];
+        mounts.push(oci_mount(&mount.target, "bind", &mount.source, &options));
+    }
     mounts
 }
 
-/// Adds the host's devices to a spec, and takes away the restrictions that the container is free of.
-fn open_host(spec: &mut Value, host: &crate::HostAccess, late: &[LateMount]) {
-    let linux = &mut spec["linux"];
-    if host.shows_system_paths {
-        linux["maskedPaths"] = json!([]);
-        linux["readonlyPaths"] = json!([]);
-    }
-    let mut rules = devices();
-    let mut nodes = Vec::new();
-    for device in &host.devices {
-        let kind = if device.is_block { "b" } else { "c" };
-        let major = device.major;
-        let minor = device.minor;
-        rules.push(json!({ "allow": true, "type": kind, "major": major, "minor": minor, "access": device.access }));
-        // Below a bind mount, the file is there already.
-        if !late
-            .iter()
-            .any(|mount| device.path.starts_with(&mount.target))
-        {
-            nodes.push(json!({
-                "path": device.path, "type": kind, "major": major, "minor": minor,
-                "fileMode": device.mode, "uid": device.uid, "gid": device.gid,
-            }));
-        }
-    }
-    linux["devices"] = nodes.into();
-    linux["resources"]["devices"] = if host.is_privileged {
-        json!([{ "allow": true, "access": "rwm" }])
-    } else {
-        rules.into()
-    };
-    for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
-        if host.is_privileged && (mount["type"] == "sysfs" || mount["type"] == "cgroup") {
-            mount["options"] = json!(["nosuid", "noexec", "nodev"]);
-        } else if host.shares_ipc && mount["type"] == "tmpfs" && mount["destination"] == "/dev/shm"
-        {
-            *mount = json!({ "destination": "/dev/shm", "type": "bind", "source": "/dev/shm", "options": ["rbind"] });
-        }
-    }
+/// Returns the mount of a file system that has no device.
+fn special(target: &str, kind: &str, options: &[&str]) -> Mount {
+    oci_mount(Path::new(target), kind, Path::new(kind), options)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_process_holds_what_its_restrictions_need_and_drops_only_what_it_was_not_granted() {
-        let mut definition = Definition::default();
-        assert_eq!(setup_capabilities(&definition), CapabilitySet::empty());
-
-        definition.host.has_apparmor = true;
-        assert_eq!(names(setup_capabilities(&definition)), ["CAP_MAC_OVERRIDE"]);
-
-        definition.allows_new_privileges = true;
-        assert_eq!(
-            names(setup_capabilities(&definition)),
-            ["CAP_SYS_ADMIN", "CAP_MAC_OVERRIDE"]
-        );
-
-        definition.capabilities = vec!["CAP_MAC_OVERRIDE".to_owned()];
-        assert_eq!(names(setup_capabilities(&definition)), ["CAP_SYS_ADMIN"]);
-    }
+fn oci_mount(target: &Path, kind: &str, source: &Path, options: &[&str]) -> Mount {
+    let options = options.iter().copied().map(str::to_owned).collect();
+    let mut mount = Mount::default();
+    mount.set_destination(target.to_owned());
+    mount.set_typ(Some(kind.to_owned()));
+    mount.set_source(Some(source.to_owned()));
+    mount.set_options(Some(options));
+    mount
 }

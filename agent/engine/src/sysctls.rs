@@ -3,7 +3,7 @@
 //! The shim is in the container's network namespace before `libcontainer` begins, which therefore takes
 //! it for the host's and rejects settings of networks.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::HashMap, fs, path::Path};
 
 use crate::{Definition, Error, Network, Result};
 
@@ -16,10 +16,11 @@ const DEFAULTS: [(&str, &str); 2] = [
 ];
 
 /// Returns the settings that `libcontainer` sets.
-pub(crate) fn of_other_namespaces(definition: &Definition) -> BTreeMap<&String, &String> {
+pub(crate) fn of_other_namespaces(definition: &Definition) -> HashMap<String, String> {
     let own_network = matches!(definition.network, Network::Own(_));
     let all = definition.sysctls.iter();
     all.filter(|(name, _)| !(own_network && name.starts_with(NETWORK)))
+        .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
 }
 

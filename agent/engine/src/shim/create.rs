@@ -67,7 +67,7 @@ pub(super) fn create(definition: &Definition, dir: &Path) -> Result<CreatedConta
         sysctls::set_for_network(definition)?;
     }
     let ids = users::find(&root, &definition.user, &definition.groups)?;
-    let config = spec::container(definition, &root, &late, &ids);
+    let config = spec::container(definition, &root, &late, &ids).map_err(failed)?;
     containers::write_json(&dir.join("config.json"), &config).map_err(failed)?;
 
     let score = fs::read_to_string(OOM_SCORE).map_err(failed)?;
