@@ -39,6 +39,7 @@ mod shared;
 mod supervisor;
 pub mod traffic;
 mod udp;
+mod upstream;
 mod view;
 
 pub use self::{

@@ -22,6 +22,7 @@ mod port_probe;
 mod proxy_protocol;
 mod request;
 mod request_body;
+mod request_headers;
 mod request_line;
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,8 @@ use std::{
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::{
-    dial::{Link, Upstream},
     rotation::BackendClaim,
+    upstream::{Link, Upstream},
 };
 
 /// Maximum size of a request that can be sent again. Requests without a body, for which this is

@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::{headers, request_body::RequestBody};
-use crate::{dial::Link, nodes::IdleGrace, read_first::ReadFirstStream};
+use crate::{nodes::IdleGrace, read_first::ReadFirstStream, upstream::Link};
 
 /// A hop holds up the drain of its task, and only a new one is refused by it.
 const AGE_MAX: Duration = Duration::from_secs(5);

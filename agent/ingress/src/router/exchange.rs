@@ -24,7 +24,7 @@ use super::{
     counters::RequestCounters,
     index::IndexedRule,
 };
-use crate::dial::Upstream;
+use crate::upstream::Upstream;
 
 /// Maximum number of requests that a client cancels between two checks of its connection. More are a flood of resets.
 const CANCELLED_MAX: usize = 500;

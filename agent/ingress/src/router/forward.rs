@@ -28,15 +28,16 @@ use super::{
     exchange::{Exchange, ResponseContent},
     headers,
     index::IndexedRule,
-    own_response::text,
+    own_response::{body_error, text},
     request::moved_rule,
     request_body::{self, RequestBody, TaskWait},
 };
 use crate::{
-    dial::{self, BackendConnector, DialFailure, RoundResult, Upstream},
+    dial::{self, BackendConnector, DialFailure, RoundResult},
     hop::HopMode,
     rotation::{BackendChoice, Destination},
     shared::ProxyState,
+    upstream::{Link, Upstream},
 };
 
 const ATTEMPTS_MAX: usize = 3;
@@ -212,7 +213,7 @@ impl BackendConnector for TaskChooser<'_> {
                     .unwrap_or_else(|late| Err(late.into()))
                     .map_err(DialFailure::Task)?;
                 return BackendConnection::open(
-                    dial::Link::Through(stream, Default::default()),
+                    Link::Through(stream, Default::default()),
                     key,
                     self.rule.protocol,
                     None,
@@ -340,7 +341,7 @@ pub(super) async fn send(
         };
         tracing::debug!(%task, error = ?error.error(), "a request to a task failed");
         if let Some(cause) = upload.as_ref().and_then(|upload| upload.error.get()) {
-            return cause.response();
+            return body_error(*cause);
         }
         shared.router.pool.forget(upstream.link.key);
         chooser.failed.push(task);

@@ -15,11 +15,11 @@ use muster_types::route::{
 use super::{
     Scheme,
     exchange::Exchange,
-    forward_auth,
-    headers::{self, RequestOrigin},
+    forward_auth, headers,
     index::{self, IndexedRule},
-    own_response::{OwnResponse, bad_request, text, with_header},
+    own_response::{OwnResponse, bad_request, body_error, text, with_header},
     request_body::BodyError,
+    request_headers::RequestOrigin,
 };
 
 pub(super) async fn apply(
@@ -100,7 +100,7 @@ pub(super) async fn apply(
             } => redirect_by(substitution, *is_permanent, origin.scheme, request)?,
             Middleware::RewriteRegex(substitution) => rewrite_by(substitution, request)?,
             Middleware::MaxBody(limit) if request.body().size_hint().lower() > *limit => {
-                return Err(BodyError::TooLarge(*limit).response().into());
+                return Err(body_error(BodyError::TooLarge(*limit)).into());
             }
             Middleware::StripPrefix(prefixes) => strip_prefix(request, prefixes)
                 .ok_or_else(|| bad_request("the path is invalid\n"))?,

@@ -6,7 +6,7 @@ use hyper::{
     header::{self, HeaderValue},
 };
 
-use super::{exchange::ResponseContent, headers};
+use super::{exchange::ResponseContent, headers, request_body::BodyError};
 
 /// A response for which no task is needed.
 pub(super) type OwnResponse = Box<Response<ResponseContent>>;
@@ -23,6 +23,14 @@ pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Respo
 
 pub(super) fn bad_request(why: &'static str) -> OwnResponse {
     text(StatusCode::BAD_REQUEST, why).into()
+}
+
+pub(super) fn body_error(error: BodyError) -> Response<ResponseContent> {
+    let status = match error {
+        BodyError::Incomplete => StatusCode::BAD_REQUEST,
+        BodyError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+    };
+    text(status, format!("{error}\n"))
 }
 
 pub(super) fn with_header(

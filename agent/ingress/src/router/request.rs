@@ -15,11 +15,11 @@ use super::{
     Scheme,
     compression::{self, ClientBody},
     exchange::{Exchange, LoggedHead, ResponseContent},
-    forward,
-    headers::{self, RequestOrigin},
+    forward, headers,
     index::{self, IndexedRule, RouteIndex},
     middleware,
     own_response::{OwnResponse, bad_request, text},
+    request_headers::{self, RequestOrigin},
 };
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -165,7 +165,7 @@ async fn admit(
         )
         .into());
     }
-    headers::rewrite(request, client, origin, authority, rule.protocol);
+    request_headers::rewrite(request, client, origin, authority, rule.protocol);
     middleware::apply(
         &rule,
         request,

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use hyper::{
-    Request, Response, StatusCode,
+    Request, StatusCode,
     body::{Body, Frame, Incoming, SizeHint},
     header,
 };
@@ -22,7 +22,7 @@ use muster_types::{
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{client::ClientInfo, exchange::ResponseContent, own_response::text};
+use super::client::ClientInfo;
 
 /// Time after which a task that ignores `Expect` gets the body anyway. curl and Go wait as long.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,16 +33,6 @@ pub(super) enum BodyError {
     Incomplete,
     #[error("the request's body is larger than {}", show::bytes(*.0))]
     TooLarge(u64),
-}
-
-impl BodyError {
-    pub(super) fn response(self) -> Response<ResponseContent> {
-        let status = match self {
-            Self::Incomplete => StatusCode::BAD_REQUEST,
-            Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
-        };
-        text(status, format!("{self}\n"))
-    }
 }
 
 /// The time since which the proxy waits for the task. `None` while it waits for the client.

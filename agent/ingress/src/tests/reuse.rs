@@ -19,9 +19,10 @@ use super::{
 };
 use crate::{
     IdleGrace, Proxy,
-    dial::{self, DialFailure, Link, NODE_CONNECT_TIMEOUT},
+    dial::{self, DialFailure, NODE_CONNECT_TIMEOUT},
     fake::{FakeNetwork, NodePresence},
     hop::{self, HopHeader, HopMode, HopResult, framed::FramedStream, pool::NodeStream},
+    upstream::Link,
 };
 
 /// Puts a stream with a grace into the pool, and returns its other end.

@@ -23,6 +23,7 @@ use crate::{
     rotation::{BackendChoice, BackendPath},
     shared::ProxyState,
     traffic::ClientGuard,
+    upstream::Upstream,
 };
 
 /// Maximum time that datagrams wait for a ready task. Clients send again after about as long.
@@ -106,7 +107,7 @@ impl Flow {
         mut visit: ClientGuard,
     ) {
         let activity = Activity(std::sync::Mutex::new(Instant::now()));
-        while let Some(dial::Upstream { link, lease }) = self.connect().await {
+        while let Some(Upstream { link, lease }) = self.connect().await {
             tokio::select! {
                 () = activity.over() => return,
                 () = lease.leaving.cancelled() => {}
@@ -122,7 +123,7 @@ impl Flow {
     }
 
     /// Returns `None` if no task can be reached for a while, or the port is no longer published.
-    async fn connect(&self) -> Option<dial::Upstream<Link>> {
+    async fn connect(&self) -> Option<Upstream<Link>> {
         let deadline = Instant::now() + HOLD_MAX;
         let mut changed = self.shared.changed.subscribe();
         loop {
