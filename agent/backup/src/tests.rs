@@ -108,8 +108,11 @@ proptest! {
             prop::collection::vec((0..6usize, 0..6usize, 0..11u8, 0..600_000u64), 0..14), 1..5
         ),
     ) {
-        let (from, to, control) = (directory(), directory(), Control::default());
-        let ((mut sender, receiver), mut source) = (connect(to.path()), Source::open(from.path(), Entry::default())?);
+        let from = directory();
+        let to = directory();
+        let control = Control::default();
+        let (mut sender, receiver) = connect(to.path());
+        let mut source = Source::open(from.path(), Entry::default())?;
         for edits in rounds {
             source.pass(&mut sender, &control)?;
             for (path, other, kind, number) in edits {

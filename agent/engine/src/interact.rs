@@ -17,7 +17,10 @@ impl Containers {
     /// flags with the shim's own descriptor.
     pub fn input(&self, id: &str) -> Result<OwnedFd> {
         // The state comes first: while the shim lives, nobody else can have its process id.
-        let (State::Running(started), Some(shim)) = (self.state(id)?, self.process(id)?) else {
+        let State::Running(started) = self.state(id)? else {
+            return Err(not_running());
+        };
+        let Some(shim) = self.process(id)? else {
             return Err(not_running());
         };
         let number = started.input.ok_or_else(|| {

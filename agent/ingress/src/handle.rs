@@ -263,7 +263,9 @@ impl Handle {
     /// Passes a hop to the ingress process, before its TLS handshake. Without a process the connection is
     /// closed, and the other node retries.
     pub fn pass_hop(&self, stream: TcpStream) {
-        if let (Some(hops), Ok(stream)) = (&*self.0.hops.locked(), stream.into_std()) {
+        if let Some(hops) = &*self.0.hops.locked()
+            && let Ok(stream) = stream.into_std()
+        {
             drop(hops.try_send(stream.into()));
         }
     }

@@ -150,7 +150,9 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        if let (None, Ok(status)) = (self.status, StatusCode::from_u16(CLIENT_CLOSED)) {
+        if self.status.is_none()
+            && let Ok(status) = StatusCode::from_u16(CLIENT_CLOSED)
+        {
             self.count(status);
             if self
                 .client

@@ -198,10 +198,8 @@ impl BackendConnector for TaskChooser<'_> {
         }
         Box::pin(async {
             // Many clients share the connection, so it has the address of none.
-            if let (
-                muster_types::access::MANAGERS_SERVICE,
-                crate::rotation::BackendPath::Through { node, address, .. },
-            ) = (self.rule.service_id, &choice.way)
+            if self.rule.service_id == muster_types::access::MANAGERS_SERVICE
+                && let crate::rotation::BackendPath::Through { node, address, .. } = &choice.way
             {
                 let dialed = tokio::time::timeout(
                     dial::NODE_CONNECT_TIMEOUT,

@@ -39,15 +39,17 @@ pub(super) async fn handle(
         }
         Err(response) => *response,
     };
-    if let (400.., ResponseContent::Own(text)) = (response.status().as_u16(), response.body())
+    if response.status().as_u16() >= 400
+        && let ResponseContent::Own(text) = response.body()
         && !text.is_empty()
     {
         exchange
             .cause
             .get_or_insert_with(|| String::from_utf8_lossy(text.trim_ascii()).into_owned());
     }
-    if let (502..=504, ResponseContent::Own(_), Some(rule)) =
-        (response.status().as_u16(), response.body(), &exchange.rule)
+    if matches!(response.status().as_u16(), 502..=504)
+        && matches!(response.body(), ResponseContent::Own(_))
+        && let Some(rule) = &exchange.rule
         && let Some(page) = rule
             .forward
             .error_page
@@ -61,7 +63,7 @@ pub(super) async fn handle(
             "text/html; charset=utf-8",
         );
     }
-    if let (true, ResponseContent::Own(text)) = (is_head, response.body_mut()) {
+    if is_head && let ResponseContent::Own(text) = response.body_mut() {
         text.clear();
     }
     for middleware in exchange

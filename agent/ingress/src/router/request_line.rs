@@ -65,7 +65,8 @@ mod tests {
             size in 1..40_usize,
         ) {
             const REST: &[u8] = b" HTTP/1.1\r\nA: <\r\n\r\nGET /<";
-            let (mut part, request) = (LinePart::Method, [b"GET /", &target[..], REST].concat());
+            let mut part = LinePart::Method;
+            let request = [b"GET /", &target[..], REST].concat();
             let chunks = request.chunks(size).flat_map(|chunk| part.encode(chunk).unwrap_or_else(|| chunk.to_vec()));
             let encoded: Vec<_> = chunks.into_iter().collect();
             let encoded = encoded[4..].strip_suffix(REST).unwrap();
