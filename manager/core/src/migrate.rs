@@ -9,7 +9,7 @@
 
 pub(crate) mod replay;
 
-use muster_types::node::Node;
+use muster_types::{node::Node, route::settings::RoutingSettings};
 
 use crate::{
     command::{Command, ImageCommand, VolumeCommand},
@@ -46,6 +46,15 @@ pub fn first_command(state: &State) -> Option<Command> {
 #[must_use]
 pub fn predates_previous_release(manager: &Node) -> bool {
     manager.log_format < PREVIOUS_LOG_FORMAT
+}
+
+/// Returns whether routers at an unmapped entry point of Traefik are served, instead of closed.
+///
+/// Version 0.2 served them all, and stored no mapping. A cluster that turned the labels on under that version keeps
+/// serving them until its first mapping. No migration can choose for it: closing takes public sites down, and a mapping
+/// to HTTPS hides that a private one is public. So each such route is a problem, and a further one needs consent.
+pub(crate) fn serves_unmapped_entry_points(settings: &RoutingSettings) -> bool {
+    settings.entry_points.is_none()
 }
 
 /// Returns whether the state records that it has an entry of this format.

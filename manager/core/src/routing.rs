@@ -271,7 +271,7 @@ pub fn problem_of(state: &State, service: &str, rule: &RouteRule) -> Option<Prob
     ))
 }
 
-/// Returns the problem of a rule that is public only because version 0.2 has served it.
+/// Returns the problem of a rule that is public although its entry point has no mapping.
 pub(crate) fn exposure_of(state: &State, service: &str, rule: &RouteRule) -> Option<Problem> {
     let detail = rule.remarks.iter().find_map(|remark| match remark {
         LabelRemark::PublicEntryPoint(name) => Some(name.clone()),

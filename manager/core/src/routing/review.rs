@@ -379,6 +379,24 @@ fn lost_protections(name: &str, old: &RouteRule, next: &[&RouteRule]) -> Vec<Str
     .collect()
 }
 
+/// Returns a description for each unmapped entry point at which `rule` is public, and its route was not before.
+fn new_exposures(before: &RuleSet, rule: &RouteRule) -> Vec<String> {
+    let name = rule.name();
+    let mut descriptions = Vec::new();
+    for remark in &rule.remarks {
+        if let LabelRemark::PublicEntryPoint(entry_point) = remark
+            && rule.closed.is_none()
+            && !before.open(&name).any(|old| old.remarks.contains(remark))
+        {
+            descriptions.push(format!(
+                "{name} becomes public, although its entry point {entry_point} may be private; map that with \
+                 `muster cluster update --traefik-entrypoints`"
+            ));
+        }
+    }
+    descriptions
+}
+
 fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
     let mut review = RouteReview::default();
     let has_lost = |name: &str| after.open(name).count() < before.open(name).count();
@@ -412,6 +430,9 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
                     review.opened.insert((service.clone(), description));
                 }
             }
+        }
+        for description in new_exposures(before, rule) {
+            review.opened.insert((service.clone(), description));
         }
         if let Some(why) = &rule.closed {
             let is_error = match rule.matching {
@@ -455,4 +476,57 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
         format!("the redirects from {start} never end; lead them to a path that a task serves")
     }));
     review
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labelled(entry_point: &str, port: &str) -> ServiceSpec {
+        let mut spec = ServiceSpec::new("web", "app:1");
+        for (key, value) in [
+            ("traefik.enable", "true"),
+            ("traefik.http.routers.r.rule", "Host(`a.test`)"),
+            ("traefik.http.routers.r.entrypoints", entry_point),
+            ("traefik.http.services.s.loadbalancer.server.port", port),
+        ] {
+            spec.labels.insert(key.to_owned(), value.to_owned());
+        }
+        spec
+    }
+
+    /// Returns the number of routes that the change opens.
+    fn opened(settings: &RoutingSettings, before: &[&ServiceSpec], after: &ServiceSpec) -> usize {
+        let before = RuleSet::of(before, settings);
+        let after = RuleSet::of(&[after], settings);
+        compare(&before, &after).opened.len()
+    }
+
+    #[test]
+    fn without_a_mapping_only_a_further_route_at_an_unknown_entry_point_needs_consent() {
+        let settings = RoutingSettings {
+            traefik_labels: true,
+            entry_points: None,
+            ..RoutingSettings::default()
+        };
+        let at_vpn = labelled("vpn", "80");
+        let rules = RuleSet::of(&[&at_vpn], &settings);
+        assert_eq!(rules.open("a.test").count(), 1);
+        assert_eq!(opened(&settings, &[&at_vpn], &labelled("vpn", "81")), 0);
+
+        assert_eq!(opened(&settings, &[], &at_vpn), 1);
+        assert_eq!(
+            opened(&settings, &[&labelled("websecure", "80")], &at_vpn),
+            1
+        );
+    }
+
+    #[test]
+    fn a_route_at_an_unknown_entry_point_is_closed_by_default() {
+        let settings = RoutingSettings::default().with_labels();
+        let at_vpn = labelled("vpn", "80");
+        let rules = RuleSet::of(&[&at_vpn], &settings);
+        assert_eq!(rules.open("a.test").count(), 0);
+        assert_eq!(opened(&settings, &[], &at_vpn), 0);
+    }
 }

@@ -18,6 +18,8 @@ use muster_types::{
     stack::owner,
 };
 
+use crate::migrate;
+
 type Labels = BTreeMap<String, String>;
 /// The options of one router, service or middleware. Their names are in lower case.
 type Options<'a> = BTreeMap<String, &'a str>;
@@ -274,7 +276,9 @@ fn read_entry_points(
         TlsMode::Off
     };
     rule.is_https_only = has_tls || !is_plain;
-    if let Some(name) = unknown.as_ref().filter(|_| settings.entry_points.is_some()) {
+    if let Some(name) = &unknown
+        && !migrate::serves_unmapped_entry_points(settings)
+    {
         return Err(format!(
             "its entry point {name} may be private, and `muster cluster update --traefik-entrypoints` has not \
              mapped it"

@@ -67,7 +67,8 @@ pub struct RoutingSettings {
     pub proxy: ProxySettings,
     pub acme: AcmeSettings,
     pub traefik_labels: bool,
-    /// `None` in a cluster that has turned the labels on under version 0.2. Its unknown entry points stay open.
+    /// Set when the labels are turned on, at the latest. Stored settings can lack it even then, and the module
+    /// `migrate` of the manager's core has the rule for those.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entry_points: Option<BTreeMap<String, EntryPointPort>>,
 }
