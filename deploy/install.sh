@@ -197,18 +197,6 @@ note_what_is_missing() {
     fi
 }
 
-# A daemon of version 0.1 opens its ports itself, and cannot take them from the ingress process of a later one.
-release_ports() {
-    case $("$command_path" --version) in 'muster 0.1.'*) ;; *) return 0 ;; esac
-    systemctl stop muster.service
-    data_dir=$(sed -n 's/^MUSTER_DAEMON_ARGS=.*--data-dir[= ]\([^ "'\'']*\).*/\1/p' "$settings" | tail -n 1)
-    ingress="^/proc/self/exe ingress-process ${data_dir:-$state} "
-    for _ in $(seq 100); do
-        pkill -f "$ingress" || break
-        sleep 0.1
-    done
-}
-
 start_daemon() {
     runs_here || return 0
     if ! has_systemd; then
@@ -223,7 +211,6 @@ start_daemon() {
     fi
     started=$(date +%s)
     if [ "$changed" = yes ] || ! systemctl is-active --quiet muster.service; then
-        release_ports
         systemctl restart muster.service
     fi
     await_daemon "$command_path" "$started" "to go back, run the install.sh of the version that ran before"

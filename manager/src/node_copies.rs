@@ -30,7 +30,7 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A node of an earlier version rejects the call, and logs that.
+/// Maximum interval while a node rejects the call. The node logs each rejection.
 const INTERVAL_REJECTED_MAX: Duration = Duration::from_mins(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each one costs a connection, and up to 20 MB.
@@ -194,9 +194,7 @@ impl NodeCopies {
                     });
                     interval = INTERVAL;
                 }
-                Ok(Err(status))
-                    if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) =>
-                {
+                Ok(Err(status)) if status.code() == Code::PermissionDenied => {
                     interval = (interval * 2).min(INTERVAL_REJECTED_MAX);
                 }
                 Ok(Err(_)) | Err(_) => interval = INTERVAL,

@@ -10,13 +10,11 @@ use muster_types::{
     writer::DataOwner,
 };
 
-use super::{ConvertError, Result, container, field};
+use super::{ConvertError, Result, field};
 use crate::v1;
 
 impl From<&Assignment> for v1::Assignment {
     fn from(domain: &Assignment) -> Self {
-        let mut spec = (&domain.template.spec).into();
-        container::for_agents(&mut spec);
         Self {
             task_id: domain.task_id.to_string(),
             service_id: domain.service_id.to_string(),
@@ -24,7 +22,7 @@ impl From<&Assignment> for v1::Assignment {
             slot: Some((&domain.slot).into()),
             fence: domain.fence.0,
             desired: v1::DesiredState::from(domain.desired).into(),
-            spec: Some(spec),
+            spec: Some((&domain.template.spec).into()),
             host_ports: domain.template.host_ports.iter().map(Into::into).collect(),
             limits: Some((&domain.limits).into()),
             networks: domain.networks.iter().map(Into::into).collect(),

@@ -224,22 +224,6 @@ fn policy(health: &HealthPolicy, timing: HealthTiming) -> health_policy::Policy 
     }
 }
 
-/// Moves the timing of an image's check to a field that agents of the first release ignore. They
-/// reject `tuned`, and with it all their assignments.
-pub(super) fn for_agents(spec: &mut v1::TaskSpec) {
-    let health = spec
-        .container
-        .as_mut()
-        .and_then(|container| container.health.as_mut());
-    if let Some(policy) = health.and_then(|health| health.policy.as_mut())
-        && let health_policy::Policy::Tuned(timing) = *policy
-    {
-        *policy = health_policy::Policy::FromImage(health_policy::FromImage {
-            timing: Some(timing),
-        });
-    }
-}
-
 /// Health settings of one message. The domain has two fields for them.
 struct HealthSettings(HealthPolicy, HealthTiming);
 
@@ -350,29 +334,20 @@ impl TryFrom<v1::HealthCheck> for HealthCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use muster_types::service::ServiceSpec;
-
-    fn policy_of(spec: &v1::TaskSpec) -> health_policy::Policy {
-        let health = spec
-            .container
-            .as_ref()
-            .and_then(|container| container.health.clone());
-        health.and_then(|health| health.policy).expect("a policy")
-    }
 
     #[test]
-    fn an_older_manager_rejects_a_timing_and_an_older_agent_ignores_it() {
-        let mut service = ServiceSpec::new("web", "app:1");
-        service.task.container.health_timing.retries = Some(9);
-        let mut wire = v1::TaskSpec::from(&service.task);
-        assert!(
-            matches!(policy_of(&wire), health_policy::Policy::Tuned(_)),
-            "an unknown field to older managers"
-        );
-        for_agents(&mut wire);
-        let health_policy::Policy::FromImage(from_image) = policy_of(&wire) else {
-            panic!("{wire:?}")
+    fn a_timing_is_read_where_a_leader_of_the_previous_release_sends_it() {
+        let timing = HealthTiming {
+            retries: Some(9),
+            ..HealthTiming::default()
         };
-        assert_eq!(from_image.timing.and_then(|timing| timing.retries), Some(9));
+        let from_image = health_policy::FromImage {
+            timing: Some(timing.into()),
+        };
+        let wire = v1::HealthPolicy {
+            policy: Some(health_policy::Policy::FromImage(from_image)),
+        };
+        let settings = HealthSettings::try_from(wire).expect("a valid policy");
+        assert_eq!(settings.1.retries, Some(9));
     }
 }

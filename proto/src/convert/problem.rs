@@ -131,7 +131,6 @@ causes! {
     RouteExposed { route, detail }
     RouteRefused { route, detail }
     RoutePortClosed { port, nodes }
-    RoutesUnsupported {}
     WebhookFailed { webhook, detail }
     RunFailed { detail }
     ImageUnavailable { detail }

@@ -275,20 +275,6 @@ impl TryFrom<v1::ClosedPort> for ClosedPort {
     }
 }
 
-/// Returns the spec for a response. Clients without jobs require a mode that they know.
-fn stored(domain: &ServiceSpec) -> v1::ServiceSpec {
-    let mut spec = v1::ServiceSpec::from(domain);
-    if let Some(mode) = spec.mode.as_mut()
-        && let Some(job) = &mode.job
-    {
-        mode.mode = Some(match job.completions {
-            Some(replicas) => mode::Mode::Replicated(mode::Replicated { replicas }),
-            None => mode::Mode::Global(mode::Global {}),
-        });
-    }
-    spec
-}
-
 impl From<&JobRun> for v1::JobRun {
     fn from(domain: &JobRun) -> Self {
         Self {
@@ -307,11 +293,11 @@ impl From<&Service> for v1::Service {
             version: domain.version.0,
             created_at: domain.created_at.millis(),
             updated_at: domain.updated_at.millis(),
-            spec: Some(stored(&domain.spec)),
+            spec: Some((&domain.spec).into()),
             previous_spec: domain
                 .previous
                 .as_ref()
-                .map(|previous| stored(&previous.spec)),
+                .map(|previous| (&previous.spec).into()),
             ports: domain.ports.iter().map(Into::into).collect(),
             template_version: domain.template_version.0,
             rollout: domain
@@ -328,28 +314,4 @@ impl From<&Service> for v1::Service {
 /// [`muster_types::validate::SPEC_BYTES_MAX`].
 pub fn spec_bytes(spec: &ServiceSpec) -> usize {
     v1::ServiceSpec::from(spec).encoded_len()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Older managers need a mode that they know, and reject the spec without one. Older clients
-    /// need one, too, to list services.
-    #[test]
-    fn only_responses_carry_a_fallback_mode_for_jobs() {
-        let mut spec = ServiceSpec::new("import", "app:1");
-        spec.mode = Mode::ReplicatedJob {
-            completions: 3,
-            max_concurrent: Some(1),
-        };
-        let sent = v1::ServiceSpec::from(&spec).mode.expect("a mode");
-        assert_eq!(sent.mode, None);
-        let response = stored(&spec).mode.expect("a mode");
-        let resembles = mode::Mode::Replicated(mode::Replicated { replicas: 3 });
-        assert_eq!(response.mode, Some(resembles));
-        for wire in [sent, response] {
-            assert_eq!(Mode::try_from(wire).ok(), Some(spec.mode));
-        }
-    }
 }

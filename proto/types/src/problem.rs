@@ -320,8 +320,6 @@ pub enum ProblemCause {
         port: ClosedPort,
         nodes: Vec<String>,
     },
-    /// The cluster has routes, and the node runs a version without them.
-    RoutesUnsupported,
     WebhookFailed {
         webhook: String,
         detail: String,
@@ -466,7 +464,6 @@ impl ProblemCause {
             | Self::EngineUnavailable { .. }
             | Self::NetworksUnavailable { .. }
             | Self::NodeDegraded { .. }
-            | Self::RoutesUnsupported
             | Self::ManagerLocked
             | Self::ManagerUnreachable
             | Self::ManagerDiskFull

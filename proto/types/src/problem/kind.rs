@@ -71,7 +71,6 @@ impl ProblemCause {
             Self::RouteRefused { .. } => "route-refused",
             Self::RouteExposed { .. } => "route-exposed",
             Self::RoutePortClosed { .. } => "route-port-closed",
-            Self::RoutesUnsupported => "routes-unsupported",
             Self::AcmeNotConfigured { .. } => "acme-not-configured",
             Self::WildcardNotCertified { .. } => "wildcard-not-certified",
             Self::ZoneInherited { .. } => "zone-inherited",

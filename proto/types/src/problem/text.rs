@@ -434,10 +434,6 @@ impl Problem {
                 format!("webhook {webhook} gets no notifications: {detail}"),
                 format!("check its URL and its server with `muster notify test {webhook}`"),
             ),
-            Cause::RoutesUnsupported => (
-                "its version of muster serves no route, and no route reaches its tasks".to_owned(),
-                format!("upgrade muster on {name}"),
-            ),
             Cause::AcmeNotConfigured { route } => (
                 format!(
                     "no certificate is ordered for {route}, because nobody has accepted the \

@@ -154,7 +154,6 @@ fn silent_nodes_obstacle(reason: NodeSilence, nodes: &[String]) -> String {
         NodeSilence::Unreachable | NodeSilence::Unspecified => {
             ("the daemon does not respond", "try again when it is back")
         }
-        NodeSilence::OldVersion => ("muster is too old to check", "upgrade it"),
         NodeSilence::EngineFailed => ("Docker Engine does not respond", "repair it"),
     };
     format!(

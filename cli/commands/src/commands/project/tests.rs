@@ -377,17 +377,15 @@ fn a_new_service_needs_the_report_of_every_node() {
     let silent = [
         ("empty", NodeSilence::Unreachable),
         ("host1", NodeSilence::Unreachable),
-        ("host2", NodeSilence::OldVersion),
-        ("host3", NodeSilence::OldVersion),
-        ("host4", NodeSilence::EngineFailed),
+        ("host2", NodeSilence::EngineFailed),
+        ("host3", NodeSilence::EngineFailed),
     ];
     cluster.project.silent_nodes = silent
         .map(|(node, why)| (node.to_owned(), why.into()))
         .into();
     expect![[r#"
         Docker Compose may have data of this project on host1, where the daemon does not respond; try again when it is back, or add `--assume-empty host1` if there is none
-        Docker Compose may have data of this project on host2 and host3, where muster is too old to check; upgrade it, or add `--assume-empty host2,host3` if there is none
-        Docker Compose may have data of this project on host4, where Docker Engine does not respond; repair it, or add `--assume-empty host4` if there is none
+        Docker Compose may have data of this project on host2 and host3, where Docker Engine does not respond; repair it, or add `--assume-empty host2,host3` if there is none
         db /a <- /a
     "#]].assert_eq(&checkout.up(&["db: /a:/a"], &mut cluster));
     assert_eq!(checkout.up(&["db: /a:/a"], &mut cluster), "db /a <- /a\n");
