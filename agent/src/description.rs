@@ -85,7 +85,7 @@ impl NodeDescriber {
     }
 
     /// Keeps the description current until `shutdown` or `host_shutdown`. After the latter it calls the engine
-    /// unavailable, so managers of all versions assign no new tasks.
+    /// unavailable, so managers assign no new tasks.
     pub(crate) async fn run(
         mut self,
         shutdown: CancellationToken,
@@ -118,7 +118,7 @@ impl NodeDescriber {
                 Ok(()) = self.networking.changed() => {}
                 Ok(()) = missing_paths.changed() => {}
             }
-            // These sentences are for managers that do not support closed ports as values.
+            // `node ls` and `node inspect` show closed ports from these sentences, also in version 0.3.
             let ingress: Vec<String> = self
                 .closed_ports
                 .borrow_and_update()

@@ -1,5 +1,4 @@
-//! Settings that older clients do not know, practices that a cluster requires, and content with
-//! placeholders.
+//! The rejection of clients before version 0.3, practices that a cluster requires, and content with placeholders.
 
 use muster_proto::v1;
 use muster_types::{

@@ -293,7 +293,7 @@ pub struct Networking {
 }
 
 impl Default for Networking {
-    /// Returns the value for nodes that do not describe it, because their version is older.
+    /// Returns the value for a stored description that lacks this part.
     fn default() -> Self {
         Self {
             unavailable: Some("its muster is too old for networks".to_owned()),

@@ -1,6 +1,5 @@
 //! `muster prepare-shutdown`, which muster-shutdown.service runs when the host shuts down. The daemon stops the
-//! node's tasks. If it cannot, because it is stopped, locked or of an earlier version, this process stops their
-//! containers.
+//! node's tasks. If it cannot, because it is stopped or locked, this process stops their containers.
 
 use std::{path::Path, time::Duration};
 

@@ -195,7 +195,7 @@ fn would_reject(rejection: &FilterFailure, before: Option<&Template>, now: &Temp
         FilterFailure::NetworkOwner(owner) => {
             rejects(&|old| old.spec.container.options.network_of.as_ref() == Some(owner))
         }
-        // Only an earlier leader records this reason.
+        // This reason occurs only in stored tasks, and under a leader of version 0.3.
         FilterFailure::TooOld => false,
         FilterFailure::MaxReplicas(max) => rejects(&|old| {
             old.spec

@@ -36,7 +36,7 @@ pub enum OperationKind {
         policy: BackupPolicy,
         run: Option<DueRun>,
         maintenance: Maintenance,
-        /// `None` while a manager is too old to know it.
+        /// `None` in an operation that was stored before log format 16.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<BackupReason>,
         /// One for each further volume.

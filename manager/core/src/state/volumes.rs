@@ -25,7 +25,7 @@ type Copies = BTreeMap<NodeId, VolumeCopy>;
 pub struct Volumes {
     rows: BTreeMap<String, Volume>,
     copies: BTreeMap<String, Copies>,
-    /// Nodes that have reported since the last recovery. Agents of earlier versions never do.
+    /// Nodes that have reported since the last recovery.
     surveyed: BTreeSet<NodeId>,
     /// Nodes whose agents back up one volume at a time.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

@@ -1,4 +1,4 @@
-//! The options of a route that version 0.2 does not know.
+//! The options of a route that change its requests and responses, or how they reach the tasks.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 

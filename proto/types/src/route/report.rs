@@ -101,7 +101,7 @@ pub struct SplitCounts {
 /// Each class of latencies ends at √2 times the end of the one before, from 1 ms on.
 pub const LATENCY_CLASSES: usize = 32;
 
-/// Nodes of version 0.2 report only `finished`.
+/// The requests to the tasks of one version of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VersionCounts {

@@ -131,7 +131,7 @@ fn described(node: &Node, facts: &LeaderFacts<'_>, needs_networks: bool) -> Vec<
     if needs_networks && let Some(detail) = description.networking.unavailable.clone() {
         causes.push(ProblemCause::NetworksUnavailable { detail });
     }
-    // Agents repeat their closed ports here for older managers. They are problems of services.
+    // A description also lists the closed ports, for `node inspect`. Here they are problems of services.
     let closed = facts.closed_ports.get(&node.id).into_iter().flatten();
     let repeated: Vec<String> = closed.map(ToString::to_string).collect();
     let others = description

@@ -58,7 +58,7 @@ pub fn are_due(state: &State) -> bool {
 /// Returns the volumes with data that have no schedule in effect, and that have not declined the default.
 #[must_use]
 pub fn all(state: &State, now: Timestamp) -> BTreeMap<String, DefaultBackup> {
-    // An older node would count these backups with all others, and remove some of those.
+    // A node of version 0.3 would count these backups with all others, and remove some of those.
     if !state.is_upgraded() {
         return BTreeMap::new();
     }
