@@ -61,3 +61,19 @@ pub mod v1 {
 /// Version 0.3 takes a client or a node that sends less for an older program, and withholds settings from it. This
 /// version requires the value of every node, because that tells 0.3 from the versions before it.
 pub const SETTINGS_GENERATION: u32 = 4;
+
+impl v1::GetClusterResponse {
+    /// Checks that the leader knows every setting of a spec. Clients call this before they send one.
+    ///
+    /// # Errors
+    /// The leader is older than the previous release.
+    pub fn check_leader_version(&self) -> Result<(), &'static str> {
+        if self.settings < SETTINGS_GENERATION {
+            return Err(
+                "the cluster's leader runs a version of muster before 0.3, which would ignore newer settings; \
+                 upgrade it to version 0.3 or newer",
+            );
+        }
+        Ok(())
+    }
+}

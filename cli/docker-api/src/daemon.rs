@@ -45,6 +45,9 @@ pub trait Daemon: fmt::Debug + Send + Sync + 'static {
     /// [`Daemon::state`].
     async fn nodes(&self) -> Result<Vec<v1::Node>, Status>;
 
+    /// Fails if the leader would drop settings of a service's spec, because it is older than the previous release.
+    async fn check_leader_version(&self) -> Result<(), Status>;
+
     /// Returns a connection to the services of the local socket.
     fn channel(&self) -> Channel;
 

@@ -144,6 +144,7 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
         login: image_credentials(call, &spec)?,
         spec: Some((&spec).into()),
     };
+    api.daemon.check_leader_version().await?;
     let created = api.control().create_service(request).await;
     if let Err(status) = &created
         && status.code() == tonic::Code::AlreadyExists
@@ -324,6 +325,7 @@ async fn try_update(
         login: image_credentials(call, &spec)?,
         settings: muster_proto::SETTINGS_GENERATION,
     };
+    api.daemon.check_leader_version().await?;
     unless_overtaken(api.control().update_service(request).await, warnings)
 }
 

@@ -59,8 +59,13 @@ impl Handle {
     /// `None` if this manager does not lead.
     #[must_use]
     pub fn nodes_if_leading(&self) -> Option<Vec<v1::Node>> {
-        let leads = matches!(*self.replica.leadership().borrow(), Leadership::Me { .. });
-        leads.then(|| self.nodes())
+        self.is_leading().then(|| self.nodes())
+    }
+
+    /// Returns whether this manager leads as far as it knows. No majority confirms that.
+    #[must_use]
+    pub fn is_leading(&self) -> bool {
+        matches!(*self.replica.leadership().borrow(), Leadership::Me { .. })
     }
 
     fn nodes(&self) -> Vec<v1::Node> {

@@ -41,11 +41,9 @@ impl Daemon {
             .get_cluster(v1::GetClusterRequest {})
             .await?
             .into_inner();
-        if response.settings < muster_proto::SETTINGS_GENERATION {
-            return Err(Error::Failed(
-"the cluster's leader runs a version of muster before 0.3, which would ignore newer settings; \
-                 upgrade it to version 0.3 or newer".to_owned()));
-        }
+        response
+            .check_leader_version()
+            .map_err(|message| Error::Failed(message.to_owned()))?;
         object::Cluster::try_from(response)
     }
 

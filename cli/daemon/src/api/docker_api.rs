@@ -76,6 +76,20 @@ impl Daemon for ThisDaemon {
         Ok(response.into_inner().nodes)
     }
 
+    async fn check_leader_version(&self) -> Result<(), Status> {
+        // A leader runs this program, and saves the round trip to the majority.
+        let manager = self.host.announced_manager();
+        if manager.is_some_and(|manager| manager.is_leading()) {
+            return Ok(());
+        }
+        let mut control = ControlClient::new(self.channel());
+        let cluster = control.get_cluster(v1::GetClusterRequest {}).await?;
+        cluster
+            .get_ref()
+            .check_leader_version()
+            .map_err(Status::failed_precondition)
+    }
+
     fn channel(&self) -> Channel {
         let mut channels = self.channels.locked();
         let uid = client_uid();

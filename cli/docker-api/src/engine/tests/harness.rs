@@ -46,6 +46,10 @@ impl Daemon for Host {
         Err(Status::unavailable("there is no cluster"))
     }
 
+    async fn check_leader_version(&self) -> Result<(), Status> {
+        Ok(())
+    }
+
     fn channel(&self) -> Channel {
         let services = self.services.clone();
         let connect = tower::service_fn(move |_| {
