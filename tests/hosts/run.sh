@@ -10,7 +10,7 @@ usage() {
 usage: run.sh [options] [STEP...]
 
   --package FILE    the package under test (default: the newest target/dist/muster_*_amd64.deb)
-  --released FILE   the binary of release e84df643, 107b9a53 or e5a6e303, plain or .xz; the steps upgrade and package need it
+  --released FILE   the binary of version 0.3.0, plain or .xz; the steps upgrade and package need it
   --docker HOST     run Docker Engine on host 1 or 2 (default: the embedded engine); can be repeated
   --keep            leave the hosts running at the end
   --continue        use the hosts that --keep has left; not for the steps install and upgrade
@@ -240,22 +240,15 @@ unpack_released() {
     [ -e "$scratch/released" ] || xz -dcf -- "$released" >"$scratch/released"
     chmod 0755 "$scratch/released"
     released_version=$("$scratch/released" --version | cut -d' ' -f2)
-    [[ $released_version == 0.[123].0 ]] || fail "$released is not version 0.1.0, 0.2.0 or 0.3.0; name a released binary"
+    [ "$released_version" = 0.3.0 ] || fail "$released is not version 0.3.0; name the binary of that release"
 }
 
-# Installs the released version on host1, with the units and scripts of its own commit. Version 0.1 has no package.
+# Installs the released version on host1, with the units and scripts of its own commit.
 install_released() {
-    if [ "$released_version" = 0.1.0 ]; then
-        send 1 "$scratch/released" released
-        git -C "$repository" archive e5a6e303 deploy/{install.sh,muster.service,engine.conf} | vm ssh 1 tar -x
-        run 1 "chmod +x released && deploy/install.sh --binary ./released"
-    else
-        local -A commits=([0.2.0]=107b9a53 [0.3.0]=e84df643)
-        git -C "$repository" archive --prefix=source/ "${commits[$released_version]}" deploy docs LICENSE README.md | tar -x -C "$scratch"
-        DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
-        send 1 "$scratch/muster_${released_version}_amd64.deb" released.deb
-        run 1 dpkg -i released.deb
-    fi
+    git -C "$repository" archive --prefix=source/ e84df643 deploy docs LICENSE README.md | tar -x -C "$scratch"
+    DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
+    send 1 "$scratch/muster_${released_version}_amd64.deb" released.deb
+    run 1 dpkg -i released.deb
 }
 
 # Steps
@@ -284,17 +277,9 @@ step_upgrade() {
         "sh -c 'sleep 9999 & until kill \$!; do sleep 5; done; echo signalled; exec sleep 9999'"
     before=$(containers 1)
     start_load 1
-    if [ "$released_version" = 0.1.0 ]; then
-        rejected 1 'would hide' dpkg -i muster.deb
-        run 1 "$(grep -o 'rm /[^`]*' <<<"$output")"
-    fi
     install_package 1
     await "the new version serves" responds 1
-    if [ "$released_version" = 0.1.0 ]; then
-        stop_load "upgrade from 0.1.0, whose daemon carries the published ports itself"
-    else
-        stop_lossless_load "upgrade from $released_version"
-    fi
+    stop_lossless_load "upgrade from $released_version"
     expect "the containers kept running" "$before" "$(containers 1)"
     await "a container of the released version signals its child" on 1 'muster service logs signaller | grep signalled'
     check_signals signaller
@@ -639,16 +624,8 @@ step_package() {
     run 2 dpkg --purge muster
     run 2 test -e /var/lib/muster/member/node.json -a ! -e /usr/bin/muster
     install_package 2
-    # The pinned volumes have raised the log format. Version 0.1 also cannot take its port from the ingress process.
-    if [ "$released_version" = 0.1.0 ]; then
-        rejected 1 'cannot listen.*install version' dpkg -i older.deb
-        rejected 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
-    elif [ "$released_version" = 0.3.0 ]; then
-        # It has the same formats.
-        run 1 dpkg -i older.deb
-    else
-        rejected 1 'format.*install version' dpkg -i older.deb
-    fi
+    # The cluster has pinned volumes and only new nodes, so it has begun a log format that the released version lacks.
+    rejected 1 'format.*install version' dpkg -i older.deb
     install_package 1
     await_services
     stop_lossless_load "upgrades, removal and rejected packages"
