@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use muster::demo::image::{Image, digest_of};
+use muster_demo::image::{Image, digest_of};
 use muster_lab::wait;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};

@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use muster::demo::image::{Image, digest_of};
+use muster_demo::image::{Image, digest_of};
 use muster_lab::{reserve_port, wait};
 use reqwest::{Client, RequestBuilder, Response};
 use serde_json::json;

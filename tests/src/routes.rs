@@ -37,7 +37,7 @@ impl HttpsClient {
     #[must_use]
     pub fn new(root: &str, host: &str, node: Ipv4Addr) -> Self {
         Self {
-            client: muster::demo::route::client(root, host, (node, 443).into()).expect("a client"),
+            client: muster_demo::route::client(root, host, (node, 443).into()).expect("a client"),
             host: host.to_owned(),
             runtime: Builder::new_current_thread()
                 .enable_all()

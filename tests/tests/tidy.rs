@@ -195,9 +195,15 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("cli/daemon", &["muster-cli", "openraft"]),
+    ("cli/demo", &["muster-daemon", "muster-manager"]),
     (
         "cli/client",
-        &["muster-program", "muster-daemon", "muster-agent"],
+        &[
+            "muster-program",
+            "muster-demo",
+            "muster-daemon",
+            "muster-agent",
+        ],
     ),
 ];
 

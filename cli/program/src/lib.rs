@@ -1,7 +1,6 @@
 //! The `muster` binary: the command line of [`muster_cli`], the daemon of [`muster_daemon`], and
-//! the demo.
+//! the demo of [`muster_demo`].
 
-pub mod demo;
 mod name_service;
 
 use std::process::ExitCode;
@@ -57,7 +56,10 @@ struct BuiltinProcesses {
 
 impl StandaloneCommands for BuiltinProcesses {
     fn demo_archive(&self, name: &str) -> Option<Vec<u8>> {
-        demo::image::Image::new(name).ok()?.archive(name).ok()
+        muster_demo::image::Image::new(name)
+            .ok()?
+            .archive(name)
+            .ok()
     }
 
     fn dashboard(
@@ -124,7 +126,7 @@ impl StandaloneCommands for BuiltinProcesses {
             .map_err(|error| failed(error.into()))?;
         // Boxed, because the runtime would otherwise contain several copies of the whole demo.
         runtime
-            .block_on(demo::run(args, &host).boxed_local())
+            .block_on(muster_demo::run(args, &host).boxed_local())
             .map_err(failed)
     }
 }
@@ -150,7 +152,7 @@ fn settings(args: standalone::daemon::Args, commit: Option<&'static str>) -> Set
         },
         log_level: args.log_level,
         dashboard: Some(muster_dashboard::hosted),
-        idle_program: demo::image::program,
+        idle_program: muster_demo::image::program,
         commit,
     }
 }

@@ -9,7 +9,7 @@ use bollard::{
         RemoveImageOptions, RemoveVolumeOptions,
     },
 };
-use muster::demo::image;
+use muster_demo::image;
 use muster_lab::docker::{DockerEngine, SOCKET};
 
 use super::{Container, RunInterval, block_on};

@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use muster::demo::image::Image;
+use muster_demo::image::Image;
 use muster_engine::{Containers, State};
 use muster_images::{Store, UnpackCommand};
 use muster_network::plumbing;

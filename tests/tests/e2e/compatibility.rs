@@ -2,7 +2,7 @@
 
 use std::{fs, process::Stdio};
 
-use muster::demo::image::Image;
+use muster_demo::image::Image;
 use muster_lab::require;
 use muster_tests::{
     binary,

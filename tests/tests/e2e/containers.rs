@@ -48,7 +48,7 @@ fn a_published_service_responds_from_every_replica() {
         .unwrap();
     let mut seen = BTreeSet::new();
     wait::until("responses from three replicas", || {
-        let response = runtime.block_on(muster::demo::load::get(
+        let response = runtime.block_on(muster_demo::load::get(
             (std::net::Ipv4Addr::LOCALHOST, port).into(),
         ));
         seen.extend(response);

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use muster::demo::image;
+use muster_demo::image;
 use muster_lab::{
     hosts::{self, Hosts},
     require, wait,

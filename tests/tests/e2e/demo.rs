@@ -47,11 +47,11 @@ fn cluster_kept(printed: &str) -> &str {
 
 #[test]
 fn an_image_of_the_demo_has_the_same_id_whenever_it_is_made() {
-    let image = muster::demo::image::Image::new("myapp:1.0.0").expect("an image");
+    let image = muster_demo::image::Image::new("myapp:1.0.0").expect("an image");
     assert!(!String::from_utf8_lossy(&image.config).contains("created"));
     assert_eq!(
         image.id(),
-        muster::demo::image::Image::new("myapp:1.0.0")
+        muster_demo::image::Image::new("myapp:1.0.0")
             .expect("an image")
             .id()
     );

@@ -13,7 +13,7 @@ use bollard::{
     },
 };
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use muster::demo::image;
+use muster_demo::image;
 use muster_lab::wait;
 use muster_tests::{binary, daemon::Daemon, engine};
 use tokio::io::AsyncWriteExt;

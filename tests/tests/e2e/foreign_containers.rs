@@ -9,7 +9,7 @@ use bollard::{
         RestartContainerOptions,
     },
 };
-use muster::demo::image;
+use muster_demo::image;
 use muster_lab::{docker::DockerEngine, require, wait};
 use muster_tests::{
     binary,

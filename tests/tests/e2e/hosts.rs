@@ -92,9 +92,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 /// Starts a container of the image. Returns its id and the /proc directory of its first process.
 fn run(engine: &DockerEngine, image: &str) -> (String, PathBuf) {
     block_on(async {
-        let docker = muster::demo::image::connect(&engine.socket())
-            .await
-            .unwrap();
+        let docker = muster_demo::image::connect(&engine.socket()).await.unwrap();
         let body = ContainerCreateBody {
             image: Some(image.to_owned()),
             ..ContainerCreateBody::default()
@@ -124,7 +122,7 @@ fn lives(process: &Path) -> bool {
 
 fn runs(engine: &DockerEngine, id: &str) -> Option<bool> {
     block_on(async {
-        let docker = muster::demo::image::connect(&engine.socket()).await.ok()?;
+        let docker = muster_demo::image::connect(&engine.socket()).await.ok()?;
         docker
             .inspect_container(id, None)
             .await

@@ -6,7 +6,7 @@ use std::{
     path::PathBuf,
 };
 
-use muster::demo::image::Image;
+use muster_demo::image::Image;
 use muster_lab::wait;
 use muster_tests::{binary, daemon::Daemon, engine};
 use tempfile::TempDir;

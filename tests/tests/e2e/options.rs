@@ -3,7 +3,7 @@
 
 use std::{fs, net::Ipv4Addr};
 
-use muster::demo::load;
+use muster_demo::load;
 use muster_lab::{reserve_port, wait};
 use muster_tests::{
     binary,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
-use muster::demo::load::{self, Connections, Load, Tally};
+use muster_demo::load::{self, Connections, Load, Tally};
 use muster_lab::{require, wait};
 use muster_tests::{
     binary,

@@ -4,7 +4,7 @@ mod version_0_2;
 
 use std::{net::SocketAddr, path::Path, process::Command};
 
-use muster::demo::load::{self, Load};
+use muster_demo::load::{self, Load};
 use muster_lab::{
     hosts::{self, Hosts},
     require, reserve_port, wait,

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use muster::demo::load::{self, Client, Connections, Load, Tally};
+use muster_demo::load::{self, Client, Connections, Load, Tally};
 use muster_lab::{reserve_port, wait};
 use muster_tests::{
     binary,

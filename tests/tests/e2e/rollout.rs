@@ -3,7 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use muster::demo::load::Load;
+use muster_demo::load::Load;
 use muster_lab::{reserve_port, wait};
 use muster_tests::{
     binary,
@@ -18,7 +18,7 @@ fn at(port: u16) -> SocketAddr {
 }
 
 /// Runs `work` under load, until there are enough requests for a meaningful result.
-fn under_load(port: u16, work: impl FnOnce()) -> muster::demo::load::Tally {
+fn under_load(port: u16, work: impl FnOnce()) -> muster_demo::load::Tally {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -70,7 +70,7 @@ fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
             .enable_all()
             .build()
             .unwrap();
-        runtime.block_on(muster::demo::load::get(at(port)))
+        runtime.block_on(muster_demo::load::get(at(port)))
     });
 
     let tally = under_load(port, || {

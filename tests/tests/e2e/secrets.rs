@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster::demo::load;
+use muster_demo::load;
 use muster_lab::{reserve_port, wait};
 use muster_tests::{
     binary,

@@ -12,7 +12,7 @@ use bollard::{
     models::{ContainerCreateBody, HostConfig, VolumeCreateRequest},
     query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
 };
-use muster::demo::image;
+use muster_demo::image;
 use muster_lab::{require, wait};
 use muster_tests::{
     binary,

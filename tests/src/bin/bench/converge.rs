@@ -11,7 +11,7 @@ use bollard::{
     query_parameters::RemoveContainerOptions,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
-use muster::demo::image;
+use muster_demo::image;
 use muster_tests::{
     daemon::{Daemon, Engine},
     engine::{self, Images},

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use muster::demo::load::{Client, Connections};
+use muster_demo::load::{Client, Connections};
 use muster_lab::{reserve_port, wait};
 use muster_tests::{cluster::Cluster, daemon::Engine, engine::Images};
 use tokio::{runtime::Runtime, task::JoinSet};
@@ -78,7 +78,7 @@ pub(crate) fn run(binary: &str, size: HopOptions) -> anyhow::Result<()> {
     let [here, there] = [0, 1].map(|node| SocketAddr::new(cluster[node].address().ip(), port));
     for target in [here, there] {
         wait::until("every node's port to respond", || {
-            runtime.block_on(muster::demo::load::get(target))
+            runtime.block_on(muster_demo::load::get(target))
         });
     }
     println!(

@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use bollard::query_parameters::ListContainersOptionsBuilder;
-use muster::demo::image;
+use muster_demo::image;
 use muster_lab::{
     docker::DockerEngine,
     hosts::{self, Hosts},

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
-use muster::demo::{image::Image, load};
+use muster_demo::{image::Image, load};
 use muster_lab::{hosts::Hosts, wait};
 use muster_tests::{
     cluster::Cluster,

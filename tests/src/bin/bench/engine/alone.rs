@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use muster::demo::image;
+use muster_demo::image;
 use muster_engine::{Containers, Definition, Interface, Limits, Network, ShimReport, State};
 use muster_tests::engine::Images;
 use muster_types::network::ethernet_address;

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use muster::demo::load::{Client, Connections};
+use muster_demo::load::{Client, Connections};
 use muster_lab::docker::DockerEngine;
 use muster_proto::v1;
 use tokio::task::JoinSet;

@@ -14,7 +14,7 @@ use bollard::{
 };
 
 use super::{Cluster, ContainerFilter, containers};
-use crate::demo::engine::Engine;
+use crate::engine::Engine;
 
 /// Maximum time for the cluster to remove the services' containers. Each may use its stop grace
 /// period.
@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Removes everything that the demo created, in reverse order. Continues after a failure and
     /// reports the first one.
-    pub(in crate::demo) async fn remove(mut self) -> anyhow::Result<()> {
+    pub(crate) async fn remove(mut self) -> anyhow::Result<()> {
         let mut outcome = match &self.engine {
             Engine::Docker(docker) => {
                 // A cluster that is incomplete or has no leader cannot remove its containers. The
