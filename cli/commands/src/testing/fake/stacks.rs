@@ -4,9 +4,7 @@ use futures_util::stream::BoxStream;
 use muster_proto::v1::{self, stacks_server::Stacks};
 use tonic::{Request, Response, Status};
 
-use super::FakeDaemon;
-
-type RpcResult<T> = Result<Response<T>, Status>;
+use super::{FakeDaemon, RpcResult};
 
 #[tonic::async_trait]
 impl Stacks for FakeDaemon {
