@@ -10,7 +10,7 @@ use muster_types::time::Timestamp;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::{ansi::TextStyle, parts::section, tab::Outbox, view::View};
+use crate::{ansi::TextStyle, outbox::Outbox, parts::section, view::View};
 
 /// Lines in one message, and at the start.
 const BATCH_LINES: u32 = 500;

@@ -5,6 +5,7 @@ mod history;
 mod host_loss;
 mod hosts;
 mod jobs;
+mod node_status;
 mod nodes;
 mod resources;
 mod routes;

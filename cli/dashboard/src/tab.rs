@@ -6,7 +6,7 @@ use futures_util::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     sync::mpsc,
     time::{Instant, interval_at, timeout},
@@ -15,18 +15,15 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::{
     feed::Feeds,
+    live_view::LiveView,
     location::Location,
     sessions::Session,
     terminal::{Terminal, TerminalInput},
-    view::LiveView,
 };
 
 /// Both ends give a connection up that is silent for several of these.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-
-/// Messages for the browser. A sender waits for a slow one.
-pub(crate) type Outbox = mpsc::Sender<Value>;
 
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]

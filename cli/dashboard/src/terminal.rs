@@ -18,7 +18,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{ansi::TextStyle, parts::sentence, tab::Outbox};
+use crate::{ansi::TextStyle, outbox::Outbox, parts::sentence};
 
 const FRAME_INTERVAL: Duration = Duration::from_millis(25);
 const SCROLLBACK_ROWS: usize = 1_000;

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use muster_proto::v1::{self, task_overview::Phase};
 
-use super::nodes;
+use super::node_status;
 use crate::{
     location::path,
     parts::{self, Tone},
@@ -67,11 +67,11 @@ pub(super) fn picture(
     let mut tasks = by_node(view, services.iter().copied());
     let has_names = tasks.iter().all(|tasks| tasks.len() <= NAMED_MAX);
     let unplaced = tasks.pop().unwrap_or_default();
-    let mut hosts: Vec<_> = nodes::all(view).zip(tasks).collect();
+    let mut hosts: Vec<_> = node_status::all(view).zip(tasks).collect();
     if hosts.len() > HOSTS_MAX {
         hosts.sort_by_cached_key(|((name, node), tasks)| {
             (
-                nodes::state(view, name, node).0,
+                node_status::state(view, name, node).0,
                 Reverse(tasks.iter().map(|(_, task)| task.phase).max()),
             )
         });
@@ -92,12 +92,12 @@ pub(super) fn picture(
                     article.card.host.down[node.state() == v1::NodeState::Down] data-key=(name) {
                         header {
                             strong { (parts::link("nodes", name)) }
-                            span.muted { (nodes::role(node)) }
-                            (parts::status(nodes::state(view, name, node)))
+                            span.muted { (node_status::role(node)) }
+                            (parts::status(node_status::state(view, name, node)))
                         }
                         (squares(tasks, has_names, &prefix))
                         footer { @for (label, share) in
-                            ["CPU", "Memory", "Disk"].into_iter().zip(nodes::shares(node, usage)) {
+                            ["CPU", "Memory", "Disk"].into_iter().zip(node_status::shares(node, usage)) {
                             div {
                                 (label) @if let Some(share) = share {
                                     (parts::meter(share))

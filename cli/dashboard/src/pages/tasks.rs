@@ -11,7 +11,7 @@ use muster_types::{
     task_state::TaskState,
 };
 
-use super::nodes;
+use super::node_status;
 use crate::{
     location::path,
     logs,
@@ -35,7 +35,7 @@ pub(super) fn url(service: &str, task: &str) -> String {
 }
 
 fn node_name<'a>(view: &View<'a>, task: &'a Task) -> &'a str {
-    let node = nodes::all(view).find(|(_, node)| Some(&node.id) == task.node_id.as_ref());
+    let node = node_status::all(view).find(|(_, node)| Some(&node.id) == task.node_id.as_ref());
     node.map(|(name, _)| name)
         .or(task.node_hostname.as_deref())
         .unwrap_or_default()
