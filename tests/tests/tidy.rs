@@ -298,7 +298,7 @@ const CLI_LAYERS: &[&str] = &[
     "error",
     "out",
     "format",
-    "object",
+    "response",
     "environment",
     "connect",
     "flags",

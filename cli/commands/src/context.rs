@@ -9,8 +9,9 @@ use crate::{
     connect::{Daemon, Host},
     environment::CommandEnvironment,
     error::Error,
-    object::{self, Node, Service, Task},
     out::Out,
+    response,
+    view::{NodeView, ServiceView, TaskView},
 };
 
 /// Extra delay before the note. The error about a stopped daemon comes earlier and needs no note.
@@ -42,35 +43,37 @@ impl Context<'_> {
 
 impl Daemon {
     /// Finds a service by its name, its id or a prefix of its id.
-    pub async fn service(&self, service: &str) -> Result<Service, Error> {
+    pub async fn service(&self, service: &str) -> Result<ServiceView, Error> {
         let request = v1::GetServiceRequest {
             service: service.to_owned(),
         };
         let response = self.control().get_service(request).await?.into_inner();
-        let service: Service = response
+        let service: ServiceView = response
             .service
-            .ok_or_else(|| object::missing("the service"))?
+            .ok_or_else(|| response::missing("the service"))?
             .try_into()?;
-        let limits = response.limits.map(|limits| object::read("limits", limits));
-        let closed_ports = object::all(response.closed_ports)?;
-        Ok(Service {
+        let limits = response
+            .limits
+            .map(|limits| response::read("limits", limits));
+        let closed_ports = response::all(response.closed_ports)?;
+        Ok(ServiceView {
             limits: limits.transpose()?,
             closed_ports,
             ..service
         })
     }
 
-    pub async fn tasks(&self, of: v1::ListTasksRequest) -> Result<Vec<Task>, Error> {
-        object::all(self.control().list_tasks(of).await?.into_inner().tasks)
+    pub async fn tasks(&self, of: v1::ListTasksRequest) -> Result<Vec<TaskView>, Error> {
+        response::all(self.control().list_tasks(of).await?.into_inner().tasks)
     }
 
-    pub async fn nodes(&self) -> Result<Vec<Node>, Error> {
+    pub async fn nodes(&self) -> Result<Vec<NodeView>, Error> {
         let response = self
             .control()
             .list_nodes(v1::ListNodesRequest {})
             .await?
             .into_inner();
-        object::all(response.nodes)
+        response::all(response.nodes)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The commands of `muster` for users.
 //!
 //! One of the [`commands`] turns flags into a request ([`spec`]), sends it to a daemon
-//! ([`connect`]), reads the response ([`object`]) and lays it out ([`format`], [`view`]). [`wait`]
+//! ([`connect`]), reads the [`response`] into a [`view`] and lays it out ([`format`]). [`wait`]
 //! follows a service until it has reached the requested state. All output goes through [`out`], and
 //! all failures go through [`error`]. [`app`] parses and explains the command line.
 //!
@@ -18,9 +18,9 @@ pub mod error;
 pub mod filter;
 pub mod flags;
 pub mod format;
-pub mod object;
 pub mod out;
 pub mod preview;
+pub mod response;
 mod sending;
 pub mod spec;
 mod task_name;

@@ -3,7 +3,7 @@
 use muster_proto::v1::{self, TaskEffect};
 use muster_types::show::counted;
 
-use crate::{error::Error, format::text::one_line, object, out::Out};
+use crate::{error::Error, format::text::one_line, out::Out, response};
 
 /// Maximum number of lines for the tasks of one service that have the same effect. Longer lists
 /// end with the number of the other tasks.
@@ -12,7 +12,7 @@ const LINES_MAX: usize = 10;
 /// Prints the warnings and the changes of tasks, and that nothing was changed.
 pub fn print(response: &v1::PreviewResponse, out: &mut Out) -> Result<(), Error> {
     let preview = response.preview.as_ref();
-    let preview = preview.ok_or_else(|| object::missing("the preview"))?;
+    let preview = preview.ok_or_else(|| response::missing("the preview"))?;
     for warning in &response.warnings {
         out.warn(&[one_line(warning)]);
     }

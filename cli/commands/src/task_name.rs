@@ -4,16 +4,16 @@ use muster_proto::v1;
 use muster_types::task_state::TaskState;
 use tonic::Code;
 
-use crate::{connect::Daemon, error::Error, object::Task};
+use crate::{connect::Daemon, error::Error, view::TaskView};
 
 /// Finds the present task of a slot by its name, such as `web.2`, or any task by its id or a unique
 /// prefix of its id.
-pub(crate) fn named<'a>(tasks: &'a [Task], name: &str) -> Result<Option<&'a Task>, Error> {
+pub(crate) fn named<'a>(tasks: &'a [TaskView], name: &str) -> Result<Option<&'a TaskView>, Error> {
     let of_slot = tasks.iter().filter(|task| task.name() == name);
     if let Some(task) = of_slot.max_by_key(|task| (task.is_active(), task.created_at, &task.id)) {
         return Ok(Some(task));
     }
-    let found: Vec<&Task> = tasks
+    let found: Vec<&TaskView> = tasks
         .iter()
         .filter(|task| task.id.starts_with(name))
         .collect();
@@ -30,7 +30,7 @@ pub(crate) fn named<'a>(tasks: &'a [Task], name: &str) -> Result<Option<&'a Task
 }
 
 /// Returns the running tasks that the name stands for: all of a service, or one task.
-pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<Task>, Error> {
+pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<TaskView>, Error> {
     let of_service = |service_id| v1::ListTasksRequest {
         service_id,
         node_id: String::new(),
@@ -46,7 +46,7 @@ pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<Task>, Er
         }
         Err(error) => return Err(error),
     };
-    let running: Vec<Task> = tasks.into_iter().filter(runs).collect();
+    let running: Vec<TaskView> = tasks.into_iter().filter(runs).collect();
     if running.is_empty() {
         let what = if service { "no task of" } else { "task" };
         let verb = if service { "runs" } else { "does not run" };
@@ -57,13 +57,13 @@ pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<Task>, Er
     Ok(running)
 }
 
-pub(crate) fn runs(task: &Task) -> bool {
+pub(crate) fn runs(task: &TaskView) -> bool {
     let has_begun = matches!(task.status.state, TaskState::Starting | TaskState::Running);
     has_begun && !task.node_is_down
 }
 
 /// Chooses among the tasks that stay: the primary, or else the first slot, and there the older task.
-pub(crate) fn preferred(tasks: &[Task]) -> Option<&Task> {
+pub(crate) fn preferred(tasks: &[TaskView]) -> Option<&TaskView> {
     tasks.iter().min_by_key(|task| {
         (
             !task.is_active(),
@@ -85,7 +85,7 @@ mod tests {
     fn a_task_that_is_stopping_is_chosen_last() {
         let service = objects::service("--name web app:1");
         let mut tasks = ["a", "b"].map(|id| {
-            Task::try_from(objects::task(&service, 1, id, v1::TaskState::Running)).unwrap()
+            TaskView::try_from(objects::task(&service, 1, id, v1::TaskState::Running)).unwrap()
         });
         tasks[0].desired = DesiredState::Shutdown;
         assert_eq!(preferred(&tasks).unwrap().id, tasks[1].id);
@@ -96,7 +96,7 @@ mod tests {
     fn the_primary_is_chosen_first() {
         let service = objects::service("--name db app:1");
         let mut tasks = [(1, "a"), (2, "b")].map(|(slot, id)| {
-            Task::try_from(objects::task(&service, slot, id, v1::TaskState::Running)).unwrap()
+            TaskView::try_from(objects::task(&service, slot, id, v1::TaskState::Running)).unwrap()
         });
         assert_eq!(preferred(&tasks).unwrap().id, tasks[0].id);
         tasks[1].is_primary = true;

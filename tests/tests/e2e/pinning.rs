@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use muster_cli::{connect, object};
+use muster_cli::{connect, response, view};
 use muster_lab::{require, wait};
 use muster_proto::v1;
 use muster_tests::{
@@ -214,7 +214,7 @@ fn finished_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Time
             .into_inner()
             .tasks
     });
-    let tasks: Vec<object::Task> = object::all(tasks).expect("tasks that can be read");
+    let tasks: Vec<view::TaskView> = response::all(tasks).expect("tasks that can be read");
     let finished = tasks.iter().filter(|task| task.status.state.is_final());
     finished
         .map(|task| (task.created_at, task.status.at))

@@ -9,12 +9,7 @@ pub mod update;
 use clap::Subcommand;
 use muster_proto::v1;
 
-use crate::{
-    connect::Daemon,
-    context::Context,
-    error::Error,
-    object::{self, Cluster},
-};
+use crate::{connect::Daemon, context::Context, error::Error, view::ClusterSummary};
 
 /// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
@@ -35,7 +30,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 }
 
 impl Daemon {
-    pub async fn cluster(&self) -> Result<Cluster, Error> {
+    pub async fn cluster(&self) -> Result<ClusterSummary, Error> {
         let response = self
             .control()
             .get_cluster(v1::GetClusterRequest {})
@@ -44,7 +39,7 @@ impl Daemon {
         response
             .check_leader_version()
             .map_err(|message| Error::Failed(message.to_owned()))?;
-        object::Cluster::try_from(response)
+        ClusterSummary::try_from(response)
     }
 
     /// Fails if the leader is older than the previous release. Commands call this before they send a spec.

@@ -23,9 +23,9 @@ use crate::{
     environment::terminal::{self, RawModeGuard},
     error::Error,
     flags,
-    object::Task,
     spec::env,
     task_name,
+    view::TaskView,
 };
 
 /// Messages that may wait for the daemon. The input then waits, too.
@@ -137,7 +137,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
 }
 
-fn begin(args: &Args, env: Vec<String>, task: &Task) -> exec_input::Begin {
+fn begin(args: &Args, env: Vec<String>, task: &TaskView) -> exec_input::Begin {
     exec_input::Begin {
         task_id: task.id.clone(),
         command: args.command.clone(),

@@ -15,7 +15,8 @@ use crate::{
     connect::Daemon,
     context::Context,
     error::Error,
-    object::{self, File, FileDetails},
+    response,
+    view::{FileDetails, FileView},
 };
 
 #[derive(Clone, Debug, Subcommand)]
@@ -141,13 +142,13 @@ pub async fn run_config(command: Config, context: &mut Context<'_>) -> Result<()
 
 impl Daemon {
     /// Finds a secret or config by its name, its id or a prefix of its id.
-    pub async fn file(&self, kind: FileKind, file: &str) -> Result<(File, FileDetails), Error> {
+    pub async fn file(&self, kind: FileKind, file: &str) -> Result<(FileView, FileDetails), Error> {
         let request = v1::GetFileRequest {
             kind: v1::FileKind::from(kind).into(),
             file: file.to_owned(),
         };
         let response = self.control().get_file(request).await?.into_inner();
-        let file = response.file.ok_or_else(|| object::missing("the file"))?;
+        let file = response.file.ok_or_else(|| response::missing("the file"))?;
         let details = FileDetails {
             content: response.content.map(|content| content.bytes),
             uses: response.uses,
@@ -155,11 +156,11 @@ impl Daemon {
         Ok((file.try_into()?, details))
     }
 
-    pub async fn files(&self, kind: FileKind) -> Result<Vec<File>, Error> {
+    pub async fn files(&self, kind: FileKind) -> Result<Vec<FileView>, Error> {
         let request = v1::ListFilesRequest {
             kind: v1::FileKind::from(kind).into(),
         };
         let response = self.control().list_files(request).await?.into_inner();
-        response.files.into_iter().map(File::try_from).collect()
+        response.files.into_iter().map(FileView::try_from).collect()
     }
 }

@@ -20,7 +20,7 @@ use crate::{
         progress::Progress,
         text::ago,
     },
-    object,
+    response,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -125,7 +125,7 @@ impl JobName {
             .into_inner()
             .jobs
             .pop()
-            .ok_or_else(|| object::missing("the job"))
+            .ok_or_else(|| response::missing("the job"))
     }
 
     fn no_run(&self) -> Error {

@@ -15,7 +15,8 @@ use crate::{
     connect::Daemon,
     context::Context,
     error::Error,
-    object::{self, Network, network::Member},
+    response,
+    view::{NetworkView, network::NetworkServiceView},
 };
 
 /// Each command's help is on its arguments.
@@ -46,22 +47,28 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 
 impl Daemon {
     /// Finds a network by its name, its id or a prefix of its id. Also returns its services.
-    pub async fn network(&self, network: &str) -> Result<(Network, Vec<Member>), Error> {
+    pub async fn network(
+        &self,
+        network: &str,
+    ) -> Result<(NetworkView, Vec<NetworkServiceView>), Error> {
         let request = v1::GetNetworkRequest {
             network: network.to_owned(),
         };
         let response = self.control().get_network(request).await?.into_inner();
         let network = response
             .network
-            .ok_or_else(|| object::missing("the network"))?
+            .ok_or_else(|| response::missing("the network"))?
             .try_into()?;
-        let members = response.services.into_iter().map(Member::try_from);
+        let members = response
+            .services
+            .into_iter()
+            .map(NetworkServiceView::try_from);
         Ok((network, members.collect::<Result<_, _>>()?))
     }
 
-    pub async fn networks(&self) -> Result<Vec<Network>, Error> {
+    pub async fn networks(&self) -> Result<Vec<NetworkView>, Error> {
         let request = v1::ListNetworksRequest {};
         let response = self.control().list_networks(request).await?.into_inner();
-        object::all(response.networks)
+        response::all(response.networks)
     }
 }

@@ -14,11 +14,7 @@ use muster_proto::v1;
 use muster_types::{node::NodeState, time::Timestamp};
 
 use crate::{
-    connect::Daemon,
-    context::Context,
-    error::Error,
-    format::text::ago,
-    object::{self, Node},
+    connect::Daemon, context::Context, error::Error, format::text::ago, response, view::NodeView,
 };
 
 /// Stands for the node whose daemon handles the request, in place of its id.
@@ -52,7 +48,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 
 /// Describes when the node was last seen by a leader. The time is unknown if the node was already down
 /// when the present leader was elected, and no leader has recorded it.
-fn last_seen(node: &Node, now: Timestamp) -> String {
+fn last_seen(node: &NodeView, now: Timestamp) -> String {
     match (node.last_seen, node.state) {
         (Some(at), _) => ago(at, now),
         (None, NodeState::Down) => "before the leader changed".to_owned(),
@@ -62,7 +58,7 @@ fn last_seen(node: &Node, now: Timestamp) -> String {
 
 impl Daemon {
     /// Finds a node by its hostname, address, id, a prefix of its id, or `self`.
-    pub async fn node(&self, node: &str) -> Result<Node, Error> {
+    pub async fn node(&self, node: &str) -> Result<NodeView, Error> {
         let requested = if node == SELF {
             self.own_node_id().await?
         } else {
@@ -82,7 +78,7 @@ impl Daemon {
             .into_inner();
         response
             .node
-            .ok_or_else(|| object::missing("the node"))?
+            .ok_or_else(|| response::missing("the node"))?
             .try_into()
     }
 

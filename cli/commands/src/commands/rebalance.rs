@@ -20,8 +20,9 @@ use crate::{
         list::{Column, List},
         text::one_line,
     },
-    object::{self, Node},
     out::Out,
+    response,
+    view::{self, NodeView},
     wait::{
         follow::{ResumingStream, StreamEvent},
         tally::{Tally, TallySnapshot, word},
@@ -137,11 +138,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     follow(&args, moves, &daemon, context.out).await
 }
 
-fn relocation(wire: v1::rebalance_response::Move, nodes: &[Node]) -> Result<Relocation, Error> {
-    let slot: Slot = object::required("a task's slot", wire.slot.clone())?;
+fn relocation(wire: v1::rebalance_response::Move, nodes: &[NodeView]) -> Result<Relocation, Error> {
+    let slot: Slot = response::required("a task's slot", wire.slot.clone())?;
     Ok(Relocation {
-        from: one_line(&object::node::name(nodes, &wire.from)),
-        to: one_line(&object::node::name(nodes, &wire.to)),
+        from: one_line(&view::node::name(nodes, &wire.from)),
+        to: one_line(&view::node::name(nodes, &wire.to)),
         slot,
         wire,
     })

@@ -26,7 +26,7 @@ use clap::Subcommand;
 
 use muster_types::stack::owner;
 
-use crate::{connect::Daemon, context::Context, error::Error, object::Service};
+use crate::{connect::Daemon, context::Context, error::Error, view::ServiceView};
 
 /// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
@@ -72,7 +72,7 @@ fn no_such_stack(stack: &str) -> Error {
 }
 
 /// Returns the services of a stack. Fails if it has none.
-async fn services_of(daemon: &Daemon, stack: &str) -> Result<Vec<Service>, Error> {
+async fn services_of(daemon: &Daemon, stack: &str) -> Result<Vec<ServiceView>, Error> {
     let mut services = objects::services(daemon).await?;
     services.retain(|service| owner(&service.spec.labels) == Some(stack));
     if services.is_empty() {

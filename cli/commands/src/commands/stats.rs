@@ -16,9 +16,9 @@ use crate::{
         table,
         text::{Truncate, one_line},
     },
-    object::Task,
     out::Screen,
     task_name,
+    view::TaskView,
 };
 
 /// Time between two readings, from which the CPU time is calculated.
@@ -109,7 +109,7 @@ async fn show(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result
         let now: Reading = now.map(|usage| (usage.task_id.clone(), usage)).collect();
         if let Some(before) = before.replace(now.clone()) {
             let truncate = Truncate::unless(args.no_trunc);
-            let row = |task: &Task| row(task, &hostnames, truncate, &before, &now);
+            let row = |task: &TaskView| row(task, &hostnames, truncate, &before, &now);
             let rows: Vec<Vec<String>> = tasks.iter().filter_map(row).collect();
             print(args, rows, context)?;
             if args.no_stream {
@@ -135,7 +135,7 @@ fn print(args: &Args, rows: Vec<Vec<String>>, context: &mut Context<'_>) -> Resu
 }
 
 /// Returns the requested running tasks, by name.
-async fn tasks(daemon: &Daemon, of: &[String]) -> Result<Vec<Task>, Error> {
+async fn tasks(daemon: &Daemon, of: &[String]) -> Result<Vec<TaskView>, Error> {
     let mut tasks = Vec::new();
     if of.is_empty() {
         let every = v1::ListTasksRequest {
@@ -155,7 +155,7 @@ async fn tasks(daemon: &Daemon, of: &[String]) -> Result<Vec<Task>, Error> {
 
 /// Returns None for a task that was not read twice.
 fn row(
-    task: &Task,
+    task: &TaskView,
     hostnames: &BTreeMap<&str, &str>,
     truncate: Truncate,
     before: &Reading,

@@ -19,7 +19,7 @@ use crate::{
         list::{Column, List},
         text::{ago, cut, one_line},
     },
-    object,
+    response,
 };
 
 /// Show each problem of the cluster, with its reason and the next step
@@ -130,7 +130,7 @@ async fn of_leader(daemon: &Daemon) -> Result<StatusReport, Error> {
     Ok(StatusReport {
         problems: problems
             .collect::<Result<_, _>>()
-            .map_err(|why| object::unreadable("a problem", why))?,
+            .map_err(|why| response::unreadable("a problem", why))?,
         checked: response.checked.unwrap_or_default(),
     })
 }

@@ -16,7 +16,7 @@ use crate::{
         list::{Column, List, ListFlags},
         text::ago,
     },
-    object,
+    response,
 };
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -118,7 +118,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .parse()
                 .ok()
                 .zip(created.certificate_digest.parse().ok())
-                .ok_or_else(|| object::missing("the token's id"))?;
+                .ok_or_else(|| response::missing("the token's id"))?;
             context.out.warn(&warnings);
             if settings.is_none_or(|settings| settings.port.is_none() && settings.host.is_none()) {
                 context

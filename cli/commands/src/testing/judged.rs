@@ -21,7 +21,7 @@ use muster_types::{
     waiting::{WaitingOn, WaitingReason},
 };
 
-use crate::object;
+use crate::view;
 
 /// A judge and the strings that stand for ids in tests.
 #[derive(Debug)]
@@ -187,7 +187,7 @@ fn read_service(service: &v1::Service) -> Service {
         template_version: TemplateVersion(service.template_version),
         virtual_addresses: Vec::new(),
         previous: None,
-        ports: object::service::ports(service.ports.clone()).expect("ports"),
+        ports: view::service::read_ports(service.ports.clone()).expect("ports"),
         rollout: service
             .rollout
             .as_ref()
@@ -206,7 +206,7 @@ fn read_rollout(rollout: &v1::Rollout) -> Rollout {
     Rollout {
         hook: None,
         analysis: None,
-        state: object::service::rollout_state(&rollout.state).expect("a state"),
+        state: view::service::rollout_state(&rollout.state).expect("a state"),
         target: TemplateVersion(rollout.target),
         started_at: Timestamp::from_millis(rollout.started_at),
         completed_at: rollout.completed_at.map(Timestamp::from_millis),

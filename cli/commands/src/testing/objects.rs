@@ -8,11 +8,11 @@ use super::{FakeEnvironment, NOW};
 use crate::{
     error::Error,
     flags,
-    object::Service,
     spec::{
         build::{self, CreateFlags},
         change::{self, ChangeFlags},
     },
+    view::ServiceView,
 };
 
 #[derive(Debug, Parser)]
@@ -206,6 +206,6 @@ pub(crate) fn node(name: &str, hostname: &str) -> v1::Node {
     }
 }
 
-pub(crate) fn read_service(service: v1::Service) -> Service {
+pub(crate) fn read_service(service: v1::Service) -> ServiceView {
     service.try_into().expect("it is whole")
 }

@@ -2,15 +2,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_types::{endpoint::ClosedReason, show::counted};
+use muster_proto::v1;
+use muster_types::{
+    endpoint::{ClosedPort, ClosedReason},
+    show::counted,
+};
 
 use crate::{
+    error::Error,
     format::text::{listed, one_line},
-    object::service::ClosedOn,
+    response::required,
 };
 
 /// Maximum number of hosts in a warning. More would add no information.
 const HOSTS_SHOWN_MAX: usize = 3;
+
+/// A published port of a service that is closed on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClosedOn {
+    pub port: ClosedPort,
+    pub node_id: String,
+    pub node_name: String,
+}
+
+impl TryFrom<v1::ClosedPortOnNode> for ClosedOn {
+    type Error = Error;
+
+    fn try_from(closed: v1::ClosedPortOnNode) -> Result<Self, Error> {
+        Ok(Self {
+            port: required("a closed port", closed.port)?,
+            node_id: closed.node_id,
+            node_name: one_line(&closed.node_name),
+        })
+    }
+}
 
 /// Groups the hosts by closed port and error.
 fn by_port(closed: &[ClosedOn]) -> BTreeMap<(u16, Option<String>), Vec<String>> {
@@ -79,7 +104,7 @@ pub fn all(closed: &[ClosedOn]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::endpoint::{ClosedPort, Protocol};
+    use muster_types::endpoint::Protocol;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 
 use muster_types::problem::{Problem, ProblemCause, SubjectKind};
 
-use crate::object::Task;
+use super::task::TaskView;
 
 /// `tasks` are those of one service.
 #[must_use]
-pub fn warning(tasks: &[Task]) -> Option<String> {
+pub fn warning(tasks: &[TaskView]) -> Option<String> {
     let mut running: Vec<_> = tasks
         .iter()
         .filter(|task| task.is_active() && !task.is_lost())
@@ -24,7 +24,7 @@ pub fn warning(tasks: &[Task]) -> Option<String> {
         [] => ProblemCause::NoPrimary,
         [_] => return None,
         _ => ProblemCause::TwoPrimaries {
-            tasks: running.into_iter().map(Task::name).collect(),
+            tasks: running.into_iter().map(TaskView::name).collect(),
         },
     };
     let (reason, next) = Problem::new(SubjectKind::Service, name, cause).reason_and_next_step();

@@ -18,11 +18,11 @@ use crate::{
         problem::{TaskProblem, merged},
         text::{cut, wrapped},
     },
-    object::{Service, Task, service::Rollout},
     out::{
         Out, Screen,
         live::{BAR_WIDTH, bar},
     },
+    view::{ServiceView, TaskView, service::RolloutView},
 };
 
 /// Maximum number of bars. More would scroll the headline off the screen, so a larger service has
@@ -147,7 +147,7 @@ impl Progress {
 }
 
 /// Returns the tasks that finished before the change.
-fn finished_before(service: &Service, tasks: &[Task]) -> BTreeSet<String> {
+fn finished_before(service: &ServiceView, tasks: &[TaskView]) -> BTreeSet<String> {
     let rollout = service
         .rollout
         .as_ref()
@@ -160,7 +160,7 @@ fn finished_before(service: &Service, tasks: &[Task]) -> BTreeSet<String> {
 }
 
 /// Returns what an update with a canary analysis is doing, or the verdict with which it continues.
-fn analysis(service: &Service) -> Option<String> {
+fn analysis(service: &ServiceView) -> Option<String> {
     let rollout = service
         .rollout
         .as_ref()
@@ -173,7 +173,7 @@ fn analysis(service: &Service) -> Option<String> {
 }
 
 /// Returns the reason for a rollback to the previous version while it is in progress.
-fn rolling_back(service: &Service) -> Option<String> {
+fn rolling_back(service: &ServiceView) -> Option<String> {
     let rollout = service
         .rollout
         .as_ref()
@@ -182,7 +182,7 @@ fn rolling_back(service: &Service) -> Option<String> {
 }
 
 /// Returns the phase that all slots are to reach.
-fn goal(service: &Service) -> SlotPhase {
+fn goal(service: &ServiceView) -> SlotPhase {
     if service.spec.mode.is_job() {
         SlotPhase::Complete
     } else {
@@ -265,7 +265,7 @@ fn word(view: &SlotTasks<'_>) -> String {
 
 /// Returns the error or pending reason of a slot that makes no normal progress.
 fn problem(name: &str, view: &SlotTasks<'_>) -> Option<TaskProblem> {
-    let is_held_up = |task: &Task| {
+    let is_held_up = |task: &TaskView| {
         task.waiting_reason == Some(WaitingReason::Budget)
             || (task.spec.container.checks.ready.is_some()
                 || (TaskState::Preparing..=TaskState::Starting).contains(&task.status.state)
@@ -303,7 +303,7 @@ fn sentence(
 
 /// Returns text such as `2 of 3 running, 1 preparing`, or the progress of a rollout, such as `1 of
 /// 3 updated; 2 still run the old version`. For a job, it is `7 of 10 complete, 3 running`.
-fn overall(service: &Service, views: &[SlotTasks<'_>], counts_all_versions: bool) -> String {
+fn overall(service: &ServiceView, views: &[SlotTasks<'_>], counts_all_versions: bool) -> String {
     let goal = goal(service);
     let of = views.len();
     let running = snapshot::count(views, goal);
@@ -358,7 +358,7 @@ fn joined(parts: &[String], separator: &str) -> String {
 
 /// Returns the rollout to the present version until it is over. Returns `None` if tasks of any
 /// version count.
-fn rollout_of(service: &Service, counts_all_versions: bool) -> Option<&Rollout> {
+fn rollout_of(service: &ServiceView, counts_all_versions: bool) -> Option<&RolloutView> {
     let rollout = service
         .rollout
         .as_ref()
@@ -366,7 +366,7 @@ fn rollout_of(service: &Service, counts_all_versions: bool) -> Option<&Rollout> 
     (!counts_all_versions && !rollout.state.is_over()).then_some(rollout)
 }
 
-fn words_of(rollout: &Rollout) -> (&'static str, &'static str) {
+fn words_of(rollout: &RolloutView) -> (&'static str, &'static str) {
     if rollout.state.is_rollback() {
         ("rolled back", "the version that is rolled back")
     } else {

@@ -16,9 +16,9 @@ use crate::{
         problem::{self, TaskProblem},
         text::Truncate,
     },
-    object::{
-        Service, Task,
-        service::{Failure, Rollout},
+    view::{
+        ServiceView, TaskView,
+        service::{FailureView, RolloutView},
     },
 };
 
@@ -76,7 +76,7 @@ pub fn removed(name: &str) -> String {
     format!("service {name} was removed during the wait; create it again if that was a mistake")
 }
 
-fn converged(service: &Service, views: &[SlotTasks<'_>]) -> String {
+fn converged(service: &ServiceView, views: &[SlotTasks<'_>]) -> String {
     if service.spec.runs.schedule().is_some() {
         return format!(
             "job {} runs on its schedule; `muster job ls` shows it",
@@ -103,7 +103,7 @@ pub fn service_converged(name: &str, running: usize, complete: usize) -> String 
 
 /// Adds a reminder to any outcome: the rollout that was paused before the change still needs an
 /// action.
-fn while_held(finished: &str, service: &Service, held: &Rollout) -> String {
+fn while_held(finished: &str, service: &ServiceView, held: &RolloutView) -> String {
     let what = if held.state.is_rollback() {
         "rollback"
     } else {
@@ -117,7 +117,7 @@ fn while_held(finished: &str, service: &Service, held: &Rollout) -> String {
 
 /// Returns the rollout's own sentence, which names the next step if there is one, followed by the
 /// errors. Each error appears once and in full.
-fn rollout(name: &str, rollout: &Rollout) -> String {
+fn rollout(name: &str, rollout: &RolloutView) -> String {
     let failures = problem::indented(
         rollout
             .failures
@@ -139,7 +139,7 @@ fn rollout(name: &str, rollout: &Rollout) -> String {
 }
 
 #[must_use]
-pub fn failed_task(name: &str, failure: &Failure) -> TaskProblem {
+pub fn failed_task(name: &str, failure: &FailureView) -> TaskProblem {
     TaskProblem {
         name: format!("{name}.{}", failure.slot),
         detail: format!(" (task {})", Truncate::Short.id(&failure.task_id)),
@@ -151,11 +151,11 @@ pub fn failed_task(name: &str, failure: &Failure) -> TaskProblem {
     }
 }
 
-fn keeps_failing(service: &Service, view: &SlotTasks<'_>) -> String {
+fn keeps_failing(service: &ServiceView, view: &SlotTasks<'_>) -> String {
     let name = &service.spec.name;
     let what = unstable(service);
-    let failures = view.task.map_or(0, Task::failures_in_a_row);
-    let has_ended = |task: &Task| task.status.state == TaskState::Complete;
+    let failures = view.task.map_or(0, TaskView::failures_in_a_row);
+    let has_ended = |task: &TaskView| task.status.state == TaskState::Complete;
     let once = if view.last_failure.is_some_and(has_ended) {
         "\na program that runs once needs --restart-condition none, or restart: \"no\" in a Compose file"
     } else {
@@ -166,13 +166,13 @@ fn keeps_failing(service: &Service, view: &SlotTasks<'_>) -> String {
          delays; check `muster service {} {name}`, then fix it with `muster service update {name}` or remove it with \
          `muster service rm {name}`",
         view.slot,
-        view.last_failure.map_or("failed", Task::how_it_went),
+        view.last_failure.map_or("failed", TaskView::how_it_went),
         problem::indented(last_failure(view).into_iter().collect()),
         clue(&[view]),
     )
 }
 
-fn unstable(service: &Service) -> String {
+fn unstable(service: &ServiceView) -> String {
     let name = &service.spec.name;
     if service.spec.mode.is_job() {
         format!("job {name} does not succeed")
@@ -183,7 +183,7 @@ fn unstable(service: &Service) -> String {
 
 /// Returns the command that shows more. A task that was rejected has never run, so it has no logs.
 fn clue(views: &[&SlotTasks<'_>]) -> &'static str {
-    let is_rejected = |task: &Task| task.status.state == TaskState::Rejected;
+    let is_rejected = |task: &TaskView| task.status.state == TaskState::Rejected;
     if views
         .iter()
         .all(|view| view.last_failure.is_some_and(is_rejected))
@@ -195,7 +195,7 @@ fn clue(views: &[&SlotTasks<'_>]) -> &'static str {
 }
 
 /// Reports a failed slot whose next attempt is too far away.
-fn put_off(service: &Service, view: &SlotTasks<'_>) -> String {
+fn put_off(service: &ServiceView, view: &SlotTasks<'_>) -> String {
     let name = &service.spec.name;
     let what = unstable(service);
     let delay = view.task.and_then(|task| task.spec.restart.delay);
@@ -204,14 +204,14 @@ fn put_off(service: &Service, view: &SlotTasks<'_>) -> String {
          {name}`, then fix it with `muster service update {name}`, or try again at once with `muster service update \
          --force {name}`",
         view.slot,
-        view.last_failure.map_or("failed", Task::how_it_went),
+        view.last_failure.map_or("failed", TaskView::how_it_went),
         show::duration(delay.unwrap_or_default()),
         problem::indented(last_failure(view).into_iter().collect()),
         clue(&[view]),
     )
 }
 
-fn given_up(service: &Service, views: &[SlotTasks<'_>]) -> String {
+fn given_up(service: &ServiceView, views: &[SlotTasks<'_>]) -> String {
     let name = &service.spec.name;
     let given_up: Vec<&SlotTasks<'_>> = views
         .iter()
@@ -266,7 +266,7 @@ fn without_node(views: &[SlotTasks<'_>]) -> String {
         .iter()
         .filter(|view| view.phase == SlotPhase::Blocked)
         .collect();
-    let reason = |task: &Task| TaskProblem {
+    let reason = |task: &TaskView| TaskProblem {
         name: task.name(),
         detail: String::new(),
         text: task.pending_reason().to_owned(),

@@ -10,14 +10,15 @@ use muster_types::{
 
 use crate::{
     error::Error,
-    object::{self, Service, Task, unreadable},
+    response::{self, unreadable},
+    view::{ServiceView, TaskView},
 };
 
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// `None` once the service was removed.
-    pub service: Option<Service>,
-    pub tasks: Vec<Task>,
+    pub service: Option<ServiceView>,
+    pub tasks: Vec<TaskView>,
     pub progress: ServiceProgress,
 }
 
@@ -38,27 +39,27 @@ pub struct SlotTasks<'a> {
     pub slot: Slot,
     pub phase: SlotPhase,
     /// The task that determines the phase.
-    pub task: Option<&'a Task>,
+    pub task: Option<&'a TaskView>,
     /// The newest task that counts and exited on its own.
-    pub last_failure: Option<&'a Task>,
+    pub last_failure: Option<&'a TaskView>,
     /// A task of another version, which does not count, serves in this slot.
     pub serves_otherwise: bool,
 }
 
 impl Snapshot {
     pub fn read(message: v1::WatchServiceResponse) -> Result<Self, Error> {
-        let closed_ports = object::all(message.closed_ports)?;
-        let service = message.service.map(Service::try_from).transpose()?;
-        let service = service.map(|service| Service {
+        let closed_ports = response::all(message.closed_ports)?;
+        let service = message.service.map(ServiceView::try_from).transpose()?;
+        let service = service.map(|service| ServiceView {
             closed_ports,
             ..service
         });
         let progress = message
             .progress
-            .ok_or_else(|| object::missing("the progress of a service"))?;
+            .ok_or_else(|| response::missing("the progress of a service"))?;
         Ok(Self {
             service,
-            tasks: object::all(message.tasks)?,
+            tasks: response::all(message.tasks)?,
             progress: ServiceProgress::read(progress)?,
         })
     }
@@ -66,7 +67,7 @@ impl Snapshot {
     /// Returns the slots in order.
     #[must_use]
     pub fn slots(&self) -> Vec<SlotTasks<'_>> {
-        let tasks: HashMap<&str, &Task> = self
+        let tasks: HashMap<&str, &TaskView> = self
             .tasks
             .iter()
             .map(|task| (task.id.as_str(), task))

@@ -1,8 +1,7 @@
 //! The request behind a button. The same value is planned and then sent.
 
 use muster_cli::{
-    commands::service::update::PreparedUpdate, connect::Daemon, error::Error,
-    object::service::Service,
+    commands::service::update::PreparedUpdate, connect::Daemon, error::Error, view::ServiceView,
 };
 use muster_proto::v1;
 use muster_types::service::Mode;
@@ -10,9 +9,9 @@ use muster_types::service::Mode;
 use super::{ActionKind, ActionRequest};
 
 pub(super) enum ActionCall {
-    Update(Box<Service>, Box<v1::UpdateServiceRequest>),
-    RollBack(Box<Service>, v1::RollbackServiceRequest),
-    Promote(Box<Service>),
+    Update(Box<ServiceView>, Box<v1::UpdateServiceRequest>),
+    RollBack(Box<ServiceView>, v1::RollbackServiceRequest),
+    Promote(Box<ServiceView>),
     RollBackStack(Box<v1::DeployStackRequest>),
     UpdateNode(v1::UpdateNodeRequest),
     BackUp(v1::BackUpVolumeRequest),

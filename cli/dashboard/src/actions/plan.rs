@@ -5,9 +5,9 @@ use muster_cli::{
     commands::{service::dry_run::simulate, stack::deployment},
     connect::Daemon,
     error::Error,
-    object::service::{Service, read_spec},
     preview,
     spec::difference,
+    view::{ServiceView, service::read_spec},
 };
 use muster_proto::{
     digest::digest_of,
@@ -103,7 +103,7 @@ pub(super) async fn of(daemon: &Daemon, call: &ActionCall) -> Result<ActionPlan,
 
 async fn of_service(
     daemon: &Daemon,
-    service: &Service,
+    service: &ServiceView,
     request: Request,
 ) -> Result<ActionPlan, Error> {
     let mut response = simulate(daemon, [request]).await?;
@@ -112,7 +112,7 @@ async fn of_service(
     Ok(ActionPlan::new(fields.unwrap_or_default()).with_tasks(response))
 }
 
-async fn of_promotion(daemon: &Daemon, service: &Service) -> Result<ActionPlan, Error> {
+async fn of_promotion(daemon: &Daemon, service: &ServiceView) -> Result<ActionPlan, Error> {
     let fields = service
         .previous
         .iter()

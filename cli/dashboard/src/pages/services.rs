@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use muster_cli::{
     format::text::Truncate,
-    object::{service::Service, task::Task},
+    view::{ServiceView, TaskView},
 };
 use muster_proto::rights::Rpc;
 use muster_proto::v1::{self, task_overview::Phase};
@@ -194,7 +194,7 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     })
 }
 
-fn rollout(view: &View<'_>, service: &Service, summary: &v1::ServiceOverview) -> Markup {
+fn rollout(view: &View<'_>, service: &ServiceView, summary: &v1::ServiceOverview) -> Markup {
     let Some(rollout) = &service.rollout else {
         return Markup::default();
     };
@@ -245,12 +245,12 @@ fn rollout(view: &View<'_>, service: &Service, summary: &v1::ServiceOverview) ->
 }
 
 fn details(
-    Service {
+    ServiceView {
         spec,
         ports,
         limits,
         ..
-    }: &Service,
+    }: &ServiceView,
 ) -> Markup {
     let limits = limits.as_ref().unwrap_or(&spec.task.resources.limits);
     let limit = |value, show: fn(u64) -> String| html! { @if value == 0 { "none" } @else { (show(value)) } };
@@ -309,7 +309,7 @@ fn details(
 }
 
 /// Only a click starts the shell, because any site can link to this page.
-fn terminal(name: &str, tasks: &[Task]) -> Markup {
+fn terminal(name: &str, tasks: &[TaskView]) -> Markup {
     let running: Vec<_> = tasks
         .iter()
         .filter(|task| {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use muster_cli::{format::text::Truncate, object::task::Task};
+use muster_cli::{format::text::Truncate, view::TaskView};
 use muster_proto::v1;
 use muster_types::{
     problem::{ProblemCause, SubjectKind},
@@ -20,7 +20,7 @@ use crate::{
     view::{Loaded, ON_CHANGE, View},
 };
 
-pub(super) fn load(view: &View<'_>, service: &v1::ServiceOverview) -> Loaded<Vec<Task>> {
+pub(super) fn load(view: &View<'_>, service: &v1::ServiceOverview) -> Loaded<Vec<TaskView>> {
     let request = v1::ListTasksRequest {
         service_id: service.id.clone(),
         node_id: String::new(),
@@ -34,14 +34,14 @@ pub(super) fn url(service: &str, task: &str) -> String {
     path(&["services", service, "tasks", task])
 }
 
-fn node_name<'a>(view: &View<'a>, task: &'a Task) -> &'a str {
+fn node_name<'a>(view: &View<'a>, task: &'a TaskView) -> &'a str {
     let node = node_status::all(view).find(|(_, node)| Some(&node.id) == task.node_id.as_ref());
     node.map(|(name, _)| name)
         .or(task.node_hostname.as_deref())
         .unwrap_or_default()
 }
 
-fn state(task: &Task) -> (Tone, String) {
+fn state(task: &TaskView) -> (Tone, String) {
     let state = task.status.state;
     let word = task
         .mark()
@@ -57,7 +57,7 @@ fn state(task: &Task) -> (Tone, String) {
     }
 }
 
-fn reason(task: &Task) -> &str {
+fn reason(task: &TaskView) -> &str {
     task.problem().unwrap_or(task.pending_reason())
 }
 
@@ -110,7 +110,7 @@ pub(super) fn are_failing(view: &View<'_>, service: &str) -> bool {
     })
 }
 
-fn last_output(task: &Task) -> String {
+fn last_output(task: &TaskView) -> String {
     let lines = task
         .status
         .evidence
@@ -129,7 +129,7 @@ pub(super) fn evidence(view: &View<'_>, service: &v1::ServiceOverview) -> Markup
         let Some(last) = failed.clone().max_by_key(|task| task.created_at) else {
             return Markup::default();
         };
-        let begins_series = |task: &&Task| {
+        let begins_series = |task: &&TaskView| {
             let ran_for = task.status.running_at.map(|at| task.status.at.since(at));
 let has_lasted = ran_for >= Some(RestartPolicy::STABLE_AFTER);
             task.slot == last.slot && (task.failures == 0 || has_lasted)

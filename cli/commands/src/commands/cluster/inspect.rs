@@ -7,8 +7,11 @@ use muster_types::{access::SESSION_LENGTHS, show};
 use serde_json::{Value, json};
 
 use crate::{
-    context::Context, error::Error, flags::inspect::InspectFlags, format::lines::Lines,
-    object::Cluster, view,
+    context::Context,
+    error::Error,
+    flags::inspect::InspectFlags,
+    format::lines::Lines,
+    view::{self, ClusterSummary},
 };
 
 /// Show the cluster's settings and its numbers of nodes, services and tasks
@@ -61,7 +64,7 @@ fn show_access(settings: &v1::AccessSettings, shown: &mut Value, lines: &mut Lin
         .under("Privileges", settings.privileges());
 }
 
-fn pretty(cluster: &Cluster) -> Lines {
+fn pretty(cluster: &ClusterSummary) -> Lines {
     let limit = |amount: u64, shown: fn(u64) -> String| {
         if amount == 0 {
             "none".into()

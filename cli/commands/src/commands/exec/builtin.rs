@@ -13,12 +13,12 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{MESSAGES_MAX, message};
-use crate::{connect::Daemon, error::Error, object::Task, task_name};
+use crate::{connect::Daemon, error::Error, task_name, view::TaskView};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Returns the task that a name stands for.
-pub(crate) async fn task(daemon: &Daemon, name: &str) -> Result<Task, Error> {
+pub(crate) async fn task(daemon: &Daemon, name: &str) -> Result<TaskView, Error> {
     let tasks = task_name::running(daemon, name).await?;
     let first = task_name::preferred(&tasks).cloned();
     first.ok_or_else(|| Error::Failed(format!("no task of {name} runs")))
@@ -27,7 +27,7 @@ pub(crate) async fn task(daemon: &Daemon, name: &str) -> Result<Task, Error> {
 /// Returns once the work is complete. `carried` counts the bytes of both directions.
 pub(crate) async fn join(
     daemon: &Daemon,
-    task: &Task,
+    task: &TaskView,
     work: Builtin,
     socket: impl AsyncRead + AsyncWrite,
     carried: &Cell<u64>,

@@ -10,8 +10,7 @@ use crate::{
         lines::Lines,
         text::{ago, labels},
     },
-    object::{File, FileDetails},
-    view,
+    view::{self, FileDetails, FileView},
 };
 
 #[derive(clap::Args, Clone, Debug)]
@@ -41,7 +40,7 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     each.outcome()
 }
 
-fn pretty(file: &File, details: &FileDetails, now: Timestamp) -> String {
+fn pretty(file: &FileView, details: &FileDetails, now: Timestamp) -> String {
     let mut lines = Lines::new();
     lines
         .top("ID", &file.id)

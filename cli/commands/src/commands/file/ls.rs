@@ -10,7 +10,7 @@ use crate::{
         list::{Column, List, ListFlags},
         text::{Truncate, ago, labels},
     },
-    object::File,
+    view::FileView,
 };
 
 #[derive(clap::Args, Clone, Debug)]
@@ -46,7 +46,7 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     args.shape.print(&list, context.out)
 }
 
-fn passes(file: &File, filters: &Filters) -> bool {
+fn passes(file: &FileView, filters: &Filters) -> bool {
     filters.any("name", |name| file.spec.name.starts_with(name))
         && filters.any("id", |id| file.id.starts_with(id))
         && filters.all("label", |filter_value| {
@@ -54,7 +54,7 @@ fn passes(file: &File, filters: &Filters) -> bool {
         })
 }
 
-fn row(file: &File, now: Timestamp) -> Vec<String> {
+fn row(file: &FileView, now: Timestamp) -> Vec<String> {
     vec![
         // As in docker, the id is complete.
         Truncate::Full.id(&file.id),

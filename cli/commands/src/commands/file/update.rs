@@ -14,8 +14,8 @@ use crate::{
     connect::{Daemon, retry},
     context::{BatchOutcome, Context},
     error::Error,
-    object::Service,
     spec::keyed,
+    view::ServiceView,
 };
 
 #[derive(clap::Args, Clone, Debug)]
@@ -106,16 +106,16 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
 }
 
 /// Returns whether the service uses a revision of the file from before `revision`.
-fn is_behind(service: &Service, file_id: &str, revision: u64) -> bool {
+fn is_behind(service: &ServiceView, file_id: &str, revision: u64) -> bool {
     let files = service.spec.task.container.files.iter();
     let mut pins = files.filter_map(|file| file.pin);
     pins.any(|pin| pin.revision.0 < revision && pin.file_id.to_string() == file_id)
 }
 
 /// Returns the services as they are before the change, to distinguish its progress from earlier ones.
-async fn services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
+async fn services(daemon: &Daemon) -> Result<Vec<ServiceView>, Error> {
     let request = v1::ListServicesRequest {};
     let response = daemon.control().list_services(request).await?.into_inner();
     let services = response.services.into_iter().filter_map(|one| one.service);
-    services.map(Service::try_from).collect()
+    services.map(ServiceView::try_from).collect()
 }

@@ -15,11 +15,7 @@ use super::{
     survey::{PROBE_PREFIX, muster_services},
     wait,
 };
-use crate::{
-    connect::Daemon,
-    error::Error,
-    object::{self, Task},
-};
+use crate::{connect::Daemon, error::Error, response, view::TaskView};
 
 /// Minimum timeout for the pulls, and the timeout for the removal of the probes. Neither is part of the downtime.
 const TIMEOUT_MIN: Duration = Duration::from_secs(120);
@@ -52,7 +48,7 @@ pub(super) async fn check(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Erro
         .into_inner();
     let preview = response
         .preview
-        .ok_or_else(|| object::missing("the preview"))?;
+        .ok_or_else(|| response::missing("the preview"))?;
     for probe in &plan.probes {
         probe
             .check_preview(&preview_name(probe), &preview)
@@ -136,7 +132,7 @@ pub(super) async fn remove(daemon: &Daemon) -> Result<(), Error> {
 pub(super) async fn wait_until_stopped(
     daemon: &Daemon,
     timeout: Duration,
-    is_awaited: impl Fn(&Task) -> bool,
+    is_awaited: impl Fn(&TaskView) -> bool,
 ) -> Result<(), Error> {
     wait(timeout, async || {
         let tasks = daemon.tasks(v1::ListTasksRequest::default()).await?;

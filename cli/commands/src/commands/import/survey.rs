@@ -20,7 +20,7 @@ use super::{
 use crate::{
     connect::Daemon,
     error::Error,
-    object::{Node, Service, Task, file::File},
+    view::{FileView, NodeView, ServiceView, TaskView},
 };
 
 /// The prefix of the names of the probes, which are Muster's jobs that pull the images before a switch.
@@ -45,13 +45,13 @@ pub(super) struct SwarmSurvey {
     pub(super) files: Vec<(FileKind, SwarmFile)>,
     pub(super) journals: Vec<SwitchJournal>,
     /// The nodes by id, each with Muster's node on the same host if there is one.
-    pub(super) nodes: BTreeMap<String, (SwarmNode, Option<Node>)>,
-    pub(super) muster_nodes: Vec<Node>,
+    pub(super) nodes: BTreeMap<String, (SwarmNode, Option<NodeView>)>,
+    pub(super) muster_nodes: Vec<NodeView>,
     /// The services by name, including the held ones.
-    pub(super) muster_services: BTreeMap<String, Service>,
-    pub(super) muster_tasks: Vec<Task>,
+    pub(super) muster_services: BTreeMap<String, ServiceView>,
+    pub(super) muster_tasks: Vec<TaskView>,
     /// The secrets and configs, by kind and name.
-    pub(super) muster_files: BTreeMap<(FileKind, String), File>,
+    pub(super) muster_files: BTreeMap<(FileKind, String), FileView>,
     /// The networks, by name.
     pub(super) muster_networks: BTreeMap<String, NetworkSpec>,
     pub(super) muster_volumes: Vec<v1::Volume>,
@@ -60,28 +60,28 @@ pub(super) struct SwarmSurvey {
 }
 
 /// Returns whether the service is imported, and gets no tasks before its switch.
-pub(super) fn is_held(service: &Service) -> bool {
+pub(super) fn is_held(service: &ServiceView) -> bool {
     service.spec.role == ServiceRole::Held
 }
 
-pub(super) async fn muster_services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
+pub(super) async fn muster_services(daemon: &Daemon) -> Result<Vec<ServiceView>, Error> {
     let request = v1::ListServicesRequest::default();
     let response = daemon.control().list_services(request).await?.into_inner();
     let services = response
         .services
         .into_iter()
         .filter_map(|summary| summary.service);
-    services.map(Service::try_from).collect()
+    services.map(ServiceView::try_from).collect()
 }
 
 /// Returns Muster's node on the same host as a node of Swarm. It is the only one with the same IP address, or else the
 /// only one with the same host name.
-fn counterpart(swarm_node: &SwarmNode, muster_nodes: &[Node]) -> Option<Node> {
+fn counterpart(swarm_node: &SwarmNode, muster_nodes: &[NodeView]) -> Option<NodeView> {
     let mut swarm_ips = vec![swarm_node.status.addr.as_str()];
     swarm_ips.extend(without_port(&swarm_node.manager_status.addr));
     let has_same_ip =
-        |node: &Node| without_port(&node.address).is_some_and(|ip| swarm_ips.contains(&ip));
-    let has_same_hostname = |node: &Node| swarm_node.description.hostname == node.hostname();
+        |node: &NodeView| without_port(&node.address).is_some_and(|ip| swarm_ips.contains(&ip));
+    let has_same_hostname = |node: &NodeView| swarm_node.description.hostname == node.hostname();
     only_match(muster_nodes, has_same_ip).or_else(|| only_match(muster_nodes, has_same_hostname))
 }
 
@@ -92,8 +92,8 @@ fn without_port(address: &str) -> Option<&str> {
 }
 
 /// Returns the node that matches, or `None` if none or several do.
-fn only_match(nodes: &[Node], is_match: impl Fn(&Node) -> bool) -> Option<Node> {
-    let matches: Vec<&Node> = nodes.iter().filter(|node| is_match(node)).collect();
+fn only_match(nodes: &[NodeView], is_match: impl Fn(&NodeView) -> bool) -> Option<NodeView> {
+    let matches: Vec<&NodeView> = nodes.iter().filter(|node| is_match(node)).collect();
     match matches[..] {
         [node] => Some(node.clone()),
         _ => None,
@@ -235,14 +235,14 @@ impl SwarmSurvey {
     }
 
     /// Returns Muster's service with this name, unless it is held.
-    pub(super) fn active_service(&self, name: &str) -> Option<&Service> {
+    pub(super) fn active_service(&self, name: &str) -> Option<&ServiceView> {
         self.muster_services
             .get(name)
             .filter(|service| !is_held(service))
     }
 
     /// Returns a service of Muster that is not held, and that mounts this secret or config.
-    pub(super) fn active_reader(&self, kind: FileKind, name: &str) -> Option<&Service> {
+    pub(super) fn active_reader(&self, kind: FileKind, name: &str) -> Option<&ServiceView> {
         self.muster_services.values().find(|service| {
             let mut files = service.spec.task.container.files.iter();
             !is_held(service) && files.any(|file| file.kind == kind && file.name == name)
@@ -258,7 +258,7 @@ impl SwarmSurvey {
     }
 
     /// Returns Muster's node on a host.
-    pub(super) fn muster_node(&self, host: &str) -> Option<&Node> {
+    pub(super) fn muster_node(&self, host: &str) -> Option<&NodeView> {
         let (_, muster_node) = self.nodes.get(host)?;
         muster_node.as_ref()
     }
@@ -282,7 +282,7 @@ impl SwarmSurvey {
 
     /// Returns Muster's node on a host if it is up and uses Docker Engine. Only then does it see the same containers
     /// and volumes as Swarm.
-    pub(super) fn muster_node_on_docker(&self, host: &str) -> Option<&Node> {
+    pub(super) fn muster_node_on_docker(&self, host: &str) -> Option<&NodeView> {
         let node = self.muster_node(host)?;
         let description = node.description.as_ref()?;
         if node.state == NodeState::Down || description.engine != "docker" {

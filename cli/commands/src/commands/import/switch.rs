@@ -29,7 +29,8 @@ use super::{
     wait,
 };
 use crate::{
-    commands::image::share, connect::Daemon, context::Context, error::Error, object::Task, out::Out,
+    commands::image::share, connect::Daemon, context::Context, error::Error, out::Out,
+    view::TaskView,
 };
 
 /// Maximum wait for the tasks that Swarm is starting. A task with a restart delay could otherwise hold the switch up
@@ -344,7 +345,12 @@ struct StartMonitor {
 
 impl StartMonitor {
     /// Records the state of Muster's tasks. Returns the reason to keep waiting, or `None` if the services run steadily.
-    fn observe(&mut self, starts: &[ServiceStart], tasks: &[Task], now: Instant) -> Option<String> {
+    fn observe(
+        &mut self,
+        starts: &[ServiceStart],
+        tasks: &[TaskView],
+        now: Instant,
+    ) -> Option<String> {
         for task in tasks.iter().filter(|task| is_running(task)) {
             self.running_since.entry(task.id.clone()).or_insert(now);
         }
@@ -356,7 +362,7 @@ impl StartMonitor {
             return Some(shortfall);
         }
         let ready_since = *self.ready_since.get_or_insert(now);
-        let is_steady = |task: &Task| {
+        let is_steady = |task: &TaskView| {
             let started = self.running_since.get(&task.id);
             started.is_some_and(|started| now - *started >= MONITOR_PERIOD)
         };

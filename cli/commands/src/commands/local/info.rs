@@ -16,8 +16,10 @@ use crate::{
         lines::Lines,
         object,
     },
-    object::{ManagerStatus, Node, service::ClosedOn},
-    view::closed_ports,
+    view::{
+        ManagerStatus, NodeView,
+        closed_ports::{self, ClosedOn},
+    },
 };
 
 /// Show the state of this host's daemon and its cluster
@@ -73,7 +75,7 @@ enum ClusterInfo {
     Silent(String),
     Reported {
         cluster: Box<v1::GetClusterResponse>,
-        nodes: Vec<Node>,
+        nodes: Vec<NodeView>,
     },
 }
 
@@ -95,7 +97,7 @@ impl ClusterInfo {
             .unwrap_or_else(|error| ClusterInfo::Silent(error.to_string()))
     }
 
-    fn nodes(&self) -> &[Node] {
+    fn nodes(&self) -> &[NodeView] {
         match self {
             ClusterInfo::NotQueried | ClusterInfo::Silent(_) => &[],
             ClusterInfo::Reported { nodes, .. } => nodes,
@@ -124,7 +126,7 @@ fn trouble<'a>(host: &'a v1::InfoResponse, cluster: &'a ClusterInfo) -> Option<&
         .or_else(|| host.membership.as_ref()?.trouble.as_deref())
 }
 
-fn managers(nodes: &[Node]) -> impl Iterator<Item = &Node> {
+fn managers(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     nodes
         .iter()
         .filter(|node| node.manager_status() != ManagerStatus::None)
@@ -163,8 +165,8 @@ fn view(host: &v1::InfoResponse, cluster: &ClusterInfo) -> Value {
     })
 }
 
-fn cluster_view(cluster: &v1::GetClusterResponse, nodes: &[Node]) -> Value {
-    let manager = |node: &Node| {
+fn cluster_view(cluster: &v1::GetClusterResponse, nodes: &[NodeView]) -> Value {
+    let manager = |node: &NodeView| {
         json!({
             "ID": node.id,
             "Hostname": node.hostname(),
@@ -268,7 +270,7 @@ fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo) -> String {
     let closed: Vec<ClosedOn> = cluster
         .nodes()
         .iter()
-        .flat_map(Node::closed_ports)
+        .flat_map(NodeView::closed_ports)
         .collect();
     for warning in closed_ports::warnings(&closed) {
         lines.under("Problem", warning);

@@ -72,7 +72,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let joined = joined?.into_inner();
     let role = Role::try_from(joined.role())
-        .map_err(|why| crate::object::unreadable("the role of this node", why))?;
+        .map_err(|why| crate::response::unreadable("the role of this node", why))?;
     context.out.line(format_args!(
         "this node ({}) has joined cluster {} as a {role}, at {}",
         joined.node_id, joined.cluster_id, joined.advertise_addr

@@ -10,8 +10,7 @@ use crate::{
         lines::Lines,
         text::{Truncate, ago, labels},
     },
-    object::{Network, Node, network::Member, node},
-    view,
+    view::{self, NetworkView, NodeView, network::NetworkServiceView, node},
 };
 
 /// Show detailed information about networks
@@ -50,7 +49,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     each.outcome()
 }
 
-fn pretty(network: &Network, members: &[Member], nodes: &[Node], now: Timestamp) -> String {
+fn pretty(
+    network: &NetworkView,
+    members: &[NetworkServiceView],
+    nodes: &[NodeView],
+    now: Timestamp,
+) -> String {
     let spec = &network.spec;
     let on = |is_on: bool| if is_on { "true" } else { "" };
     let mut lines = Lines::new();

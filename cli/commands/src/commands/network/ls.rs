@@ -10,7 +10,7 @@ use crate::{
         list::{Column, List, ListFlags},
         text::{Truncate, labels},
     },
-    object::Network,
+    view::NetworkView,
 };
 
 /// List networks
@@ -62,7 +62,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.shape.print(&list, context.out)
 }
 
-fn passes(network: &Network, filters: &Filters) -> bool {
+fn passes(network: &NetworkView, filters: &Filters) -> bool {
     let spec = &network.spec;
     filters.any("name", |name| spec.name.starts_with(name))
         && filters.any("id", |id| network.id.starts_with(id))
@@ -73,7 +73,7 @@ fn passes(network: &Network, filters: &Filters) -> bool {
         })
 }
 
-fn row(network: &Network, truncate: Truncate) -> Vec<String> {
+fn row(network: &NetworkView, truncate: Truncate) -> Vec<String> {
     let spec = &network.spec;
     vec![
         truncate.id(&network.id),

@@ -12,7 +12,7 @@ use crate::{
     environment::{CommandEnvironment, terminal},
     error::Error,
     filter::{self, Filter, Filters},
-    object::{Network, Service},
+    view::{NetworkView, ServiceView},
 };
 
 /// Remove all networks that no service uses
@@ -60,7 +60,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns the networks that no service needs, in order of their names. The managers check each one
 /// again when it is removed.
-async fn unused(daemon: &Daemon) -> Result<Vec<Network>, Error> {
+async fn unused(daemon: &Daemon) -> Result<Vec<NetworkView>, Error> {
     let request = v1::ListServicesRequest {};
     let response = daemon.control().list_services(request).await?.into_inner();
     let mut used = BTreeSet::new();
@@ -75,7 +75,7 @@ async fn unused(daemon: &Daemon) -> Result<Vec<Network>, Error> {
 
 /// Returns the names of the service's networks. A service that may still be rolled back also needs
 /// those of its previous spec.
-fn needed(service: &Service) -> BTreeSet<String> {
+fn needed(service: &ServiceView) -> BTreeSet<String> {
     let may_go_back = service
         .rollout
         .as_ref()

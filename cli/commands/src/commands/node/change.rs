@@ -9,7 +9,7 @@ use crate::{
     connect::{Daemon, retry},
     error::Error,
     format::text::one_line,
-    object::Node,
+    view::NodeView,
 };
 
 /// Reads the node, sends the change that `decide` returns for it, and returns the daemon's
@@ -18,7 +18,7 @@ pub async fn make(
     daemon: &Daemon,
     node: &str,
     keeps_volumes: Option<bool>,
-    mut decide: impl FnMut(&Node) -> Result<NodeChange, Error>,
+    mut decide: impl FnMut(&NodeView) -> Result<NodeChange, Error>,
 ) -> Result<Vec<String>, Error> {
     retry::when_overtaken(async || {
         let before = daemon.node(node).await?;
@@ -51,7 +51,7 @@ pub async fn make(
 }
 
 pub(super) fn request(
-    before: &Node,
+    before: &NodeView,
     change: NodeChange,
     keeps_volumes: Option<bool>,
 ) -> v1::UpdateNodeRequest {

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use crate::{
     connect::Daemon,
     error::Error,
-    object::Node,
     out::Out,
+    view::NodeView,
     wait::{
         follow::{ResumingStream, StreamEvent},
         tally::{Tally, TallySnapshot, word},
@@ -93,7 +93,7 @@ async fn follow(
             StreamEvent::Gone => return Err(Error::Failed(removed(wait.node))),
         };
         let state = response.state();
-        let Some(node) = response.node.map(Node::try_from).transpose()? else {
+        let Some(node) = response.node.map(NodeView::try_from).transpose()? else {
             return Err(Error::Failed(removed(wait.node)));
         };
         latest.most = response.tasks.len().max(latest.most);
@@ -134,7 +134,7 @@ fn tallied(wait: &DrainWait<'_>, latest: &DrainStatus) -> TallySnapshot {
     }
 }
 
-fn drained(wait: &DrainWait<'_>, node: &Node) -> String {
+fn drained(wait: &DrainWait<'_>, node: &NodeView) -> String {
     match node.state {
         NodeState::Ready | NodeState::Unknown => format!("node {} is drained", wait.node),
         NodeState::Down => {
@@ -147,7 +147,7 @@ fn drained(wait: &DrainWait<'_>, node: &Node) -> String {
     }
 }
 
-fn cancelled(wait: &DrainWait<'_>, node: &Node) -> String {
+fn cancelled(wait: &DrainWait<'_>, node: &NodeView) -> String {
     format!(
         "the drain of node {name} has stopped, because the node's availability was changed to \
          {now}; check it with `muster node ps {name}`",

@@ -11,8 +11,7 @@ use crate::{
         lines::Lines,
         text::{ago, labels},
     },
-    object::Node,
-    view,
+    view::{self, NodeView},
 };
 
 /// Show detailed information about nodes
@@ -56,7 +55,7 @@ fn counted_entries(lag: u64) -> String {
     }
 }
 
-fn pretty(node: &Node, now: Timestamp) -> String {
+fn pretty(node: &NodeView, now: Timestamp) -> String {
     let mut lines = Lines::new();
     lines
         .top("ID", &node.id)

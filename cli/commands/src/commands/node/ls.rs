@@ -16,7 +16,7 @@ use crate::{
         list::{Column, List, ListFlags},
         text::{Truncate, labels},
     },
-    object::Node,
+    view::NodeView,
 };
 
 /// List the nodes of the cluster
@@ -95,13 +95,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn list(
-    nodes: &[Node],
+    nodes: &[NodeView],
     own: Option<&str>,
     filters: &Filters,
     truncate: Truncate,
     now: Timestamp,
 ) -> List {
-    let mut nodes: Vec<&Node> = nodes.iter().filter(|node| passes(node, filters)).collect();
+    let mut nodes: Vec<&NodeView> = nodes.iter().filter(|node| passes(node, filters)).collect();
     nodes.sort_by_key(|node| (node.hostname(), &node.id));
     let list = List::new(
         COLUMNS,
@@ -121,7 +121,7 @@ fn list(
     }
 }
 
-fn short_row(node: &Node, own: Option<&str>, now: Timestamp) -> Vec<String> {
+fn short_row(node: &NodeView, own: Option<&str>, now: Timestamp) -> Vec<String> {
     vec![
         format!("{}{}", Truncate::Short.id(&node.id), star(node, own)),
         node.hostname().to_owned(),
@@ -132,7 +132,7 @@ fn short_row(node: &Node, own: Option<&str>, now: Timestamp) -> Vec<String> {
     ]
 }
 
-fn star(node: &Node, own: Option<&str>) -> &'static str {
+fn star(node: &NodeView, own: Option<&str>) -> &'static str {
     if own == Some(node.id.as_str()) {
         " *"
     } else {
@@ -141,7 +141,7 @@ fn star(node: &Node, own: Option<&str>) -> &'static str {
 }
 
 /// Returns text such as `Ready`, `Ready, port closed` or `Down 3 hours`.
-fn status(node: &Node, now: Timestamp) -> String {
+fn status(node: &NodeView, now: Timestamp) -> String {
     if let (NodeState::Down, Some(at)) = (node.state, node.last_seen) {
         return format!("{} {}", node.state, show::age(now.since(at)).to_lowercase());
     }
@@ -159,7 +159,7 @@ fn status(node: &Node, now: Timestamp) -> String {
     format!("{}, {problem}", node.state)
 }
 
-fn passes(node: &Node, filters: &Filters) -> bool {
+fn passes(node: &NodeView, filters: &Filters) -> bool {
     filters.any("name", |name| node.hostname().starts_with(name))
         && filters.any("id", |id| node.id.starts_with(id))
         && filters.any("role", |role| node.role.to_string() == role)
@@ -173,13 +173,13 @@ fn passes(node: &Node, filters: &Filters) -> bool {
 
 /// Matches the labels of the engine. Docker's `label` filter means these, and its `node.label`
 /// filter means the labels of the node.
-fn has_engine_label(node: &Node, filter_value: &str) -> bool {
+fn has_engine_label(node: &NodeView, filter_value: &str) -> bool {
     node.description
         .as_ref()
         .is_some_and(|description| filter::label(&description.engine_labels, filter_value))
 }
 
-fn row(node: &Node, own: Option<&str>, now: Timestamp) -> Vec<String> {
+fn row(node: &NodeView, own: Option<&str>, now: Timestamp) -> Vec<String> {
     let is_own = own == Some(node.id.as_str());
     let described = node.description.as_ref();
     let problems = described.map_or_else(Vec::new, |description| {

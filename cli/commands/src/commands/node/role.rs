@@ -12,8 +12,8 @@ use crate::{
     connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
-    object::{ManagerStatus, Node},
     out::Out,
+    view::{ManagerStatus, NodeView},
     wait::follow::{ResumingStream, StreamEvent},
 };
 
@@ -163,7 +163,7 @@ async fn follow(
             Err(error) => return Err(error),
         };
         let state = response.state();
-        let Some(now) = response.node.map(Node::try_from).transpose()? else {
+        let Some(now) = response.node.map(NodeView::try_from).transpose()? else {
             return Err(Error::Failed(removed(node)));
         };
         match state {
@@ -200,7 +200,7 @@ fn reason(role: Role) -> &'static str {
 }
 
 /// Returns true if the node's vote matches the role. The role alone shows only the intended state.
-fn is_done(node: &Node, role: Role) -> bool {
+fn is_done(node: &NodeView, role: Role) -> bool {
     let is_so = match node.manager_status() {
         // An unreachable manager still has its vote.
         ManagerStatus::Leader | ManagerStatus::Reachable | ManagerStatus::Unreachable => {

@@ -12,10 +12,9 @@ use crate::{
     connect::{Daemon, retry},
     context::Context,
     error::Error,
-    flags,
-    object::Node,
-    preview,
+    flags, preview,
     spec::keyed,
+    view::NodeView,
 };
 
 /// Change a node's availability, labels, role, system memory and public addresses
@@ -197,7 +196,7 @@ async fn is_own(daemon: &Daemon, node: &str) -> Result<bool, Error> {
 }
 
 /// Returns the requested change for the present state of the node, and warnings.
-fn changed(args: &Args, node: &Node) -> Result<(NodeChange, Vec<String>), Error> {
+fn changed(args: &Args, node: &NodeView) -> Result<(NodeChange, Vec<String>), Error> {
     let public_ips = (!args.public_addr.is_empty())
         .then(|| args.public_addr.iter().filter_map(|ip| ip.0).collect());
     let availability = args.availability.unwrap_or(node.availability);

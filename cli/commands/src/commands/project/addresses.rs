@@ -23,7 +23,7 @@ use crate::{
     context::Context,
     error::Error,
     format::text::one_line,
-    object::{Node, Service, Task},
+    view::{NodeView, ServiceView, TaskView},
 };
 
 /// Number of services whose tasks are listed at a time.
@@ -97,13 +97,13 @@ pub(super) async fn print(
 }
 
 /// Returns whether the task is active, or has completed with the service's current template.
-fn is_current(task: &Task, service: &Service) -> bool {
+fn is_current(task: &TaskView, service: &ServiceView) -> bool {
     let has_current_template = task.template_version == service.template_version;
     task.is_active() || (has_current_template && task.status.state == TaskState::Complete)
 }
 
 /// Returns the addresses of a service: its routes, then its ingress ports, then the host ports of its tasks.
-fn addresses(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Vec<String> {
+fn addresses(service: &ServiceView, tasks: &[&TaskView], nodes: &[NodeView]) -> Vec<String> {
     let mut addresses = Vec::new();
     for route in &service.spec.endpoint.routes {
         if route.redirect.is_none() {
@@ -139,13 +139,13 @@ fn addresses(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Vec<String> 
     addresses
 }
 
-fn ready_nodes(nodes: &[Node]) -> impl Iterator<Item = &Node> {
+fn ready_nodes(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     nodes.iter().filter(|node| node.state == NodeState::Ready)
 }
 
 /// Returns the address of an ingress port on the first ready node that has opened it, and says where else it is open.
-fn ingress_address(port: &PortConfig, nodes: &[Node]) -> Option<String> {
-    let is_open = |node: &&Node| {
+fn ingress_address(port: &PortConfig, nodes: &[NodeView]) -> Option<String> {
+    let is_open = |node: &&NodeView| {
         node.closed_ports
             .iter()
             .all(|closed| closed.port != port.published)
@@ -168,7 +168,7 @@ fn bound_ip(port: &PortConfig) -> Option<IpAddr> {
 }
 
 /// Returns a string like `10.0.0.1:8080 (port 80/tcp)`.
-fn port_address(port: &PortConfig, node: &Node) -> String {
+fn port_address(port: &PortConfig, node: &NodeView) -> String {
     let address = match bound_ip(port) {
         Some(ip) => SocketAddr::new(ip, port.published).to_string(),
         None => {

@@ -9,7 +9,7 @@ use muster_compose::{Project, Stack, project::NamedInclude, stack::service_name}
 use muster_types::stack::owner;
 
 use super::ClusterView;
-use crate::{commands::stack::objects, connect::Daemon, error::Error, object::Service};
+use crate::{commands::stack::objects, connect::Daemon, error::Error, view::ServiceView};
 
 /// A stack that has the name of an included file, and may be the including project.
 struct Namesake<'a> {
@@ -89,7 +89,7 @@ async fn find_namesake<'a>(
 }
 
 /// Returns the names of those `services` that belong to the stack.
-fn service_names<'a>(services: &'a [Service], stack: &str) -> BTreeSet<&'a str> {
+fn service_names<'a>(services: &'a [ServiceView], stack: &str) -> BTreeSet<&'a str> {
     services
         .iter()
         .filter(|service| owner(&service.spec.labels) == Some(stack))

@@ -8,10 +8,10 @@ use crate::{
     connect::{Daemon, retry},
     error::Error,
     format::text::one_line,
-    object::service::read_spec,
     out::Out,
     preview,
     spec::difference,
+    view::service::read_spec,
 };
 
 pub(super) async fn create(

@@ -16,7 +16,7 @@ use crate::{
         problem::{TaskProblem, merged},
         text::{ago, one_line},
     },
-    object::{Service, Task, service::Failure},
+    view::{ServiceView, TaskView, service::FailureView},
 };
 
 /// Maximum number of notes. The newest are shown, and more would add no information.
@@ -33,7 +33,7 @@ struct Note<'a> {
 
 /// Returns the notes for the table with the rows `shown`. Empty if there is nothing to add.
 #[must_use]
-pub fn text(services: &[Service], shown: &[&Task], layout: &TableOptions) -> String {
+pub fn text(services: &[ServiceView], shown: &[&TaskView], layout: &TableOptions) -> String {
     let rows: BTreeSet<&str> = shown.iter().map(|task| task.id.as_str()).collect();
     let of_rollouts = services.iter().flat_map(|service| {
         let failures = service.rollout.iter().flat_map(|rollout| &rollout.failures);
@@ -69,8 +69,8 @@ pub fn text(services: &[Service], shown: &[&Task], layout: &TableOptions) -> Str
 }
 
 /// Returns the last failure of each slot.
-fn last_failures<'a>(shown: &[&'a Task]) -> Vec<&'a Task> {
-    let mut last: BTreeMap<(&str, Slot), &Task> = BTreeMap::new();
+fn last_failures<'a>(shown: &[&'a TaskView]) -> Vec<&'a TaskView> {
+    let mut last: BTreeMap<(&str, Slot), &TaskView> = BTreeMap::new();
     for task in shown
         .iter()
         .copied()
@@ -87,7 +87,7 @@ fn last_failures<'a>(shown: &[&'a Task]) -> Vec<&'a Task> {
 }
 
 /// Returns `None` if the row shows everything.
-fn of_failed<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
+fn of_failed<'a>(task: &'a TaskView, layout: &TableOptions) -> Option<Note<'a>> {
     let error = task.failure();
     let evidence = task.status.evidence.as_deref();
     let left_something = evidence.is_some_and(|evidence| !evidence::left(evidence).is_empty());
@@ -100,7 +100,7 @@ fn of_failed<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
     })
 }
 
-fn of_waiting<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
+fn of_waiting<'a>(task: &'a TaskView, layout: &TableOptions) -> Option<Note<'a>> {
     let text = layout
         .cut_error(task)
         .or_else(|| task.warning().map(str::to_owned))?;
@@ -115,7 +115,7 @@ fn of_waiting<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
 
 /// Returns `None` if the task left no evidence. Its error is in the rollout's message, and in the
 /// task's row as long as that exists.
-fn of_rollout<'a>(service: &Service, failure: &'a Failure) -> Option<Note<'a>> {
+fn of_rollout<'a>(service: &ServiceView, failure: &'a FailureView) -> Option<Note<'a>> {
     let evidence = failure
         .evidence
         .as_ref()

@@ -245,7 +245,7 @@ async fn find(daemon: &Daemon, of: &str, follows: bool) -> Result<v1::ServiceLog
         .await?;
     let task = task_name::named(&tasks, of)?.ok_or(no_service)?;
     // A successor that waits has no log yet.
-    let has_begun = |task: &crate::object::Task| {
+    let has_begun = |task: &crate::view::TaskView| {
         task.status.state >= muster_types::task_state::TaskState::Starting
     };
     let earlier = tasks

@@ -13,8 +13,8 @@ use crate::{
         list::{Column, List, ListFlags, in_table, titles},
         text::{self, Truncate},
     },
-    object::{self, Service},
-    view::closed_ports,
+    response,
+    view::{ServiceView, closed_ports},
 };
 
 /// List services
@@ -58,7 +58,7 @@ const MODES: &[&str] = &["replicated", "global", "replicated-job", "global-job"]
 /// A service with the numbers of its running and desired tasks.
 #[derive(Clone, Debug)]
 pub struct Summary {
-    pub service: Service,
+    pub service: ServiceView,
     pub running: u32,
     pub desired: u32,
 }
@@ -82,13 +82,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn read(summary: v1::ServiceSummary) -> Result<Summary, Error> {
-    let service: Service = summary
+    let service: ServiceView = summary
         .service
-        .ok_or_else(|| object::missing("the service of a summary"))?
+        .ok_or_else(|| response::missing("the service of a summary"))?
         .try_into()?;
-    let closed_ports = object::all(summary.closed_ports)?;
+    let closed_ports = response::all(summary.closed_ports)?;
     Ok(Summary {
-        service: Service {
+        service: ServiceView {
             closed_ports,
             ..service
         },
@@ -127,7 +127,7 @@ fn with_notes(rows: &[Vec<String>]) -> Vec<Vec<String>> {
 }
 
 /// Describes an unfinished rollout and closed ports. The number of tasks shows neither.
-fn note(service: &Service) -> String {
+fn note(service: &ServiceView) -> String {
     let rollout = service
         .rollout
         .as_ref()
@@ -155,7 +155,7 @@ fn note(service: &Service) -> String {
         .join("; ")
 }
 
-fn passes(service: &Service, filters: &Filters) -> bool {
+fn passes(service: &ServiceView, filters: &Filters) -> bool {
     filters.any("name", |name| service.spec.name.starts_with(name))
         && filters.any("id", |id| service.id.starts_with(id))
         && filters.any("mode", |name| {

@@ -4,6 +4,7 @@ mod engine_options;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use muster_proto::v1;
 use muster_types::{
     container::ContainerSpec,
     file::{FileKind, FileMount},
@@ -26,16 +27,12 @@ use crate::{
         lines::Lines,
         text::{self, ago},
     },
-    object::{
-        Network, Service,
-        service::{JobRun, Rollout},
-    },
     spec::words,
-    view::closed_ports,
+    view::{NetworkView, ServiceView, closed_ports, service::RolloutView},
 };
 
 #[must_use]
-pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
+pub fn text(service: &ServiceView, networks: &[NetworkView], now: Timestamp) -> String {
     let mut lines = Lines::new();
     let spec = &service.spec;
     let ServiceSpec {
@@ -159,10 +156,10 @@ fn show_mode(lines: &mut Lines, mode: Mode) {
     }
 }
 
-fn job_status(lines: &mut Lines, run: &JobRun, now: Timestamp) {
+fn job_status(lines: &mut Lines, run: &v1::JobRun, now: Timestamp) {
     lines
         .heading("Job status")
-        .under("Started", ago(run.started_at, now))
+        .under("Started", ago(Timestamp::from_millis(run.started_at), now))
         .under("Tasks completed", run.completed);
     if run.failed > 0 {
         lines.under("Tasks failed", format!("{} (not tried again)", run.failed));
@@ -179,7 +176,7 @@ fn rollouts(lines: &mut Lines, spec: &ServiceSpec) {
     }
 }
 
-fn endpoint(lines: &mut Lines, service: &Service, networks: &[Network]) {
+fn endpoint(lines: &mut Lines, service: &ServiceView, networks: &[NetworkView]) {
     let attachments = &service.spec.task.networks;
     lines.heading("Networks");
     if service.spec.task.container.options.host_network {
@@ -232,7 +229,7 @@ fn joined<T: ToString>(items: &[T]) -> String {
         .join(", ")
 }
 
-fn update_status(lines: &mut Lines, service: &str, rollout: &Rollout, now: Timestamp) {
+fn update_status(lines: &mut Lines, service: &str, rollout: &RolloutView, now: Timestamp) {
     lines
         .heading("Update status")
         .under("State", rollout.state.as_str());

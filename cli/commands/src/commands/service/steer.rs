@@ -8,7 +8,7 @@ use crate::{
     connect::{Daemon, retry},
     context::Context,
     error::Error,
-    object::Service,
+    view::ServiceView,
 };
 
 /// Request to a rollout.
@@ -25,7 +25,7 @@ pub(super) async fn steer(
     service: &str,
     steer: RolloutAction,
     context: &mut Context<'_>,
-) -> Result<(Service, u64), Error> {
+) -> Result<(ServiceView, u64), Error> {
     let daemon = context.connect().await?;
     let changed = retry::when_overtaken(async || {
         let before = daemon.service(service).await?;

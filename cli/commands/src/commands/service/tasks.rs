@@ -12,7 +12,7 @@ use crate::{
         list::{Column, List, ListFlags, in_table, titles},
         text::{Truncate, ago, cut},
     },
-    object::{Node, Task},
+    view::{NodeView, TaskView},
 };
 
 /// Maximum length of an error or reason in the table, as in docker's. The notes below the table
@@ -91,9 +91,9 @@ impl TableOptions {
     /// before past tasks, and newer tasks come before older ones. A task that was found through two
     /// names of its service is listed once.
     #[must_use]
-    pub fn select<'a>(&self, tasks: &'a [Task], nodes: &[Node]) -> Vec<&'a Task> {
+    pub fn select<'a>(&self, tasks: &'a [TaskView], nodes: &[NodeView]) -> Vec<&'a TaskView> {
         let hostnames = hostnames(nodes);
-        let mut tasks: Vec<&Task> = tasks
+        let mut tasks: Vec<&TaskView> = tasks
             .iter()
             .filter(|task| self.passes(task, &hostnames))
             .collect();
@@ -111,7 +111,7 @@ impl TableOptions {
         if self.history == TaskHistory::Full {
             return tasks;
         }
-        let (mut present, mut past): (Vec<&Task>, Vec<&Task>) =
+        let (mut present, mut past): (Vec<&TaskView>, Vec<&TaskView>) =
             tasks.into_iter().partition(|task| is_present(task));
         past.dedup_by_key(|task| (&task.service_id, task.slot));
         present.extend(past);
@@ -121,7 +121,7 @@ impl TableOptions {
     /// Lists the tasks. All tasks of a slot except the first are marked with `\_`, and so is
     /// every past task of a short history.
     #[must_use]
-    pub fn list(&self, tasks: &[Task], nodes: &[Node]) -> List {
+    pub fn list(&self, tasks: &[TaskView], nodes: &[NodeView]) -> List {
         let hostnames = hostnames(nodes);
         let mut above: Option<(&str, Slot)> = None;
         let mut rows = Vec::new();
@@ -151,7 +151,7 @@ impl TableOptions {
         List::new(COLUMNS, rows).with_table(table)
     }
 
-    fn passes(&self, task: &Task, hostnames: &BTreeMap<&str, &str>) -> bool {
+    fn passes(&self, task: &TaskView, hostnames: &BTreeMap<&str, &str>) -> bool {
         let node = task.node_id.as_deref().unwrap_or_default();
         let hostname = hostnames
             .get(node)
@@ -171,7 +171,7 @@ impl TableOptions {
     }
 
     /// Returns the task's error or pending reason, cut for the table unless `--no-trunc` is given.
-    fn error(&self, task: &Task) -> String {
+    fn error(&self, task: &TaskView) -> String {
         let error = self.whole_error(task);
         match self.truncate {
             Truncate::Short => cut(&error, ERROR_CHARS_MAX),
@@ -180,7 +180,7 @@ impl TableOptions {
     }
 
     /// Returns the same text without a cut.
-    fn whole_error(&self, task: &Task) -> String {
+    fn whole_error(&self, task: &TaskView) -> String {
         evidence::error(
             &task.problem_at(self.now).unwrap_or_default(),
             exit_code(task),
@@ -189,14 +189,14 @@ impl TableOptions {
 
     /// Returns the whole text if the task's row shows only a part of it.
     #[must_use]
-    pub fn cut_error(&self, task: &Task) -> Option<String> {
+    pub fn cut_error(&self, task: &TaskView) -> Option<String> {
         let whole = self.whole_error(task);
         (self.error(task) != whole).then_some(whole)
     }
 
     fn row(
         &self,
-        task: &Task,
+        task: &TaskView,
         indent: &str,
         hostnames: &BTreeMap<&str, &str>,
         error: String,
@@ -243,12 +243,12 @@ impl TableOptions {
 }
 
 /// A task that is still stopping is present.
-fn is_present(task: &Task) -> bool {
+fn is_present(task: &TaskView) -> bool {
     task.desired <= DesiredState::Running || !task.status.state.is_final()
 }
 
 /// Returns text such as `app=10.64.0.7,shop=10.64.16.3`.
-fn addresses(task: &Task) -> String {
+fn addresses(task: &TaskView) -> String {
     let networks = task.spec.networks.iter().zip(&task.addresses);
     networks
         .map(|(attachment, at)| format!("{}={}", attachment.network, at.address))
@@ -256,7 +256,7 @@ fn addresses(task: &Task) -> String {
         .join(",")
 }
 
-fn hostnames(nodes: &[Node]) -> BTreeMap<&str, &str> {
+fn hostnames(nodes: &[NodeView]) -> BTreeMap<&str, &str> {
     nodes
         .iter()
         .map(|node| (node.id.as_str(), node.hostname()))
@@ -264,7 +264,7 @@ fn hostnames(nodes: &[Node]) -> BTreeMap<&str, &str> {
 }
 
 /// Returns the exit code if the task failed. Exit codes of other tasks explain no error.
-fn exit_code(task: &Task) -> Option<UnnamedCode> {
+fn exit_code(task: &TaskView) -> Option<UnnamedCode> {
     UnnamedCode::of_task(&task.status).filter(|_| task.status.state.is_failure())
 }
 

@@ -13,8 +13,8 @@ use crate::{
     context::Context,
     environment::CommandEnvironment,
     error::Error,
-    object::Service,
     spec::change::{self, ChangeFlags},
+    view::ServiceView,
 };
 
 /// Change a service
@@ -150,14 +150,14 @@ async fn prepare(
 /// An update of a service as it was just read.
 #[derive(Debug)]
 pub struct PreparedUpdate {
-    pub(super) before: Service,
+    pub(super) before: ServiceView,
     /// `None` if there is nothing to send.
     pub(super) request: Option<v1::UpdateServiceRequest>,
     pub(super) warnings: Vec<String>,
 }
 
 impl PreparedUpdate {
-    pub(super) fn unchanged(before: Service) -> Self {
+    pub(super) fn unchanged(before: ServiceView) -> Self {
         Self {
             before,
             request: None,
@@ -165,7 +165,7 @@ impl PreparedUpdate {
         }
     }
 
-    pub fn request(before: &Service, spec: &ServiceSpec) -> v1::UpdateServiceRequest {
+    pub fn request(before: &ServiceView, spec: &ServiceSpec) -> v1::UpdateServiceRequest {
         v1::UpdateServiceRequest {
             id: before.id.clone(),
             version: before.version,

@@ -9,7 +9,7 @@ use muster_types::{
 use crate::{
     context::Context,
     error::Error,
-    object::{Service, service::Rollout},
+    view::{ServiceView, service::RolloutView},
     wait::watch::{self, ServiceWait, Verbosity},
 };
 
@@ -45,13 +45,13 @@ pub struct AcceptedChange<'a> {
 impl<'a> AcceptedChange<'a> {
     /// Describes a change of an existing service, which has the new `version`.
     #[must_use]
-    pub fn of(before: &'a Service, change: Change, version: u64) -> Self {
+    pub fn of(before: &'a ServiceView, change: Change, version: u64) -> Self {
         Self {
             service_id: &before.id,
             name: &before.spec.name,
             change,
             version,
-            rollout_before: before.rollout.as_ref().map(Rollout::identity),
+            rollout_before: before.rollout.as_ref().map(RolloutView::identity),
             ports_before: before.ports.clone(),
         }
     }

@@ -24,8 +24,7 @@ use crate::{
     connect::{Daemon, retry},
     context::Context,
     error::Error,
-    object::Service,
-    view::{closed_ports, primary},
+    view::{ServiceView, closed_ports, primary},
     wait::follow::{ResumingStream, StreamEvent},
 };
 
@@ -254,7 +253,7 @@ impl Deployment {
     /// Waits for a service that the deployment has left unchanged, but whose tasks were not ready.
     async fn wait_until_ready(
         &self,
-        service: &Service,
+        service: &ServiceView,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
         let flags = WaitFlags {
@@ -274,7 +273,7 @@ impl Deployment {
 
 /// Warns if nodes could not open ports of the service, or if it should have a primary and has none.
 async fn warn_of_ports_and_primary(
-    service: &Service,
+    service: &ServiceView,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use crate::{
     commands::service::logs::{self, LogFlags},
     context::Context,
     error::Error,
-    object::Service,
+    view::ServiceView,
 };
 
 /// Show the logs of a stack's services in order of time
@@ -48,7 +48,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Finds a service by its name in the Compose file, or else by its full name.
-fn full_name(services: &[Service], stack: &str, name: &str) -> Result<String, Error> {
+fn full_name(services: &[ServiceView], stack: &str, name: &str) -> Result<String, Error> {
     let prefixed_name = muster_compose::stack::service_name(stack, name);
     for candidate in [prefixed_name, name.to_owned()] {
         if services

@@ -8,11 +8,7 @@ use std::collections::BTreeMap;
 use muster_proto::v1;
 use muster_types::{file::FileKind, runs::ServiceRole, stack::owner};
 
-use crate::{
-    connect::Daemon,
-    error::Error,
-    object::{self, Service},
-};
+use crate::{connect::Daemon, error::Error, response, view::ServiceView};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ObjectKind {
@@ -52,7 +48,7 @@ impl StackObject {
 /// Returns the objects of all stacks, in an order in which they can be removed.
 pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
     let mut objects = Vec::new();
-    for Service { id, spec, .. } in services(daemon).await? {
+    for ServiceView { id, spec, .. } in services(daemon).await? {
         let is_held = spec.role == ServiceRole::Held;
         let kind = ObjectKind::Service { id, is_held };
         objects.extend(StackObject::from_labels(&spec.labels, kind, &spec.name));
@@ -83,7 +79,7 @@ pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
 }
 
 /// Returns all services of the cluster, with the ports that nodes could not open.
-pub(in crate::commands) async fn services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
+pub(in crate::commands) async fn services(daemon: &Daemon) -> Result<Vec<ServiceView>, Error> {
     let response = daemon
         .control()
         .list_services(v1::ListServicesRequest {})
@@ -92,10 +88,10 @@ pub(in crate::commands) async fn services(daemon: &Daemon) -> Result<Vec<Service
     for summary in response.into_inner().services {
         let service = summary
             .service
-            .ok_or_else(|| object::missing("the service of a summary"))?;
-        services.push(Service {
-            closed_ports: object::all(summary.closed_ports)?,
-            ..Service::try_from(service)?
+            .ok_or_else(|| response::missing("the service of a summary"))?;
+        services.push(ServiceView {
+            closed_ports: response::all(summary.closed_ports)?,
+            ..ServiceView::try_from(service)?
         });
     }
     Ok(services)

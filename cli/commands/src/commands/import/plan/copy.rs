@@ -19,14 +19,14 @@ use crate::{
         swarm::{SwarmFile, SwarmNetwork, SwarmNode},
     },
     format::text::one_line,
-    object::{Node, Service},
+    view::{NodeView, ServiceView},
 };
 
 #[derive(Debug)]
 pub(in crate::commands::import) struct CopyPlan<'a> {
     pub(in crate::commands::import) report: Vec<String>,
     /// Held services that Swarm no longer has.
-    pub(in crate::commands::import) orphans: Vec<&'a Service>,
+    pub(in crate::commands::import) orphans: Vec<&'a ServiceView>,
     pub(in crate::commands::import) networks: Vec<NetworkSpec>,
     pub(in crate::commands::import) files: Vec<&'a (FileKind, SwarmFile)>,
     /// The specs of the held services to create.
@@ -83,7 +83,7 @@ impl<'a> CopyPlan<'a> {
 
 /// Returns whether a service of Muster is the held copy of one that Swarm no longer has. A service that a switch has
 /// removed from Swarm does not count.
-fn is_orphan(survey: &SwarmSurvey, service: &Service) -> bool {
+fn is_orphan(survey: &SwarmSurvey, service: &ServiceView) -> bool {
     let name = &service.spec.name;
     is_held(service)
         && survey.service(name).is_none()
@@ -135,7 +135,7 @@ fn needs_copy(survey: &SwarmSurvey, kind: FileKind, file: &SwarmFile) -> bool {
 }
 
 /// Returns the notes about the differences between Swarm's node and Muster's on one host.
-fn node_notes(swarm_node: &SwarmNode, muster_node: Option<&Node>) -> Vec<String> {
+fn node_notes(swarm_node: &SwarmNode, muster_node: Option<&NodeView>) -> Vec<String> {
     let host = &swarm_node.description.hostname;
     let Some(muster_node) = muster_node else {
         return vec![format!(

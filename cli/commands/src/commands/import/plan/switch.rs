@@ -34,7 +34,7 @@ use crate::{
         journal::{SwitchJournal, stack_names},
         survey::{PROBE_PREFIX, SwarmSurvey, is_held},
     },
-    object::{Service, Task},
+    view::{ServiceView, TaskView},
 };
 
 /// Time for which the tasks must keep running before the switch has succeeded.
@@ -249,7 +249,7 @@ impl<'a> SwitchGroup<'a> {
 
     /// Returns whether a task of Muster's service `active` has one of the service's ports, on a host where Swarm runs
     /// the service.
-    fn shares_host_port(&self, service: &ImportedService, active: &Service) -> bool {
+    fn shares_host_port(&self, service: &ImportedService, active: &ServiceView) -> bool {
         let hosts = service
             .saved
             .activity
@@ -443,7 +443,7 @@ fn is_newcomer(
 }
 
 /// Returns whether Muster's service `active` mounts a named volume of the service.
-fn shares_volume(service: &ImportedService, active: &Service) -> bool {
+fn shares_volume(service: &ImportedService, active: &ServiceView) -> bool {
     active.spec.task.container.mounts.iter().any(|mount| {
         let MountSource::Volume { name, .. } = &mount.source else {
             return false;
@@ -453,7 +453,7 @@ fn shares_volume(service: &ImportedService, active: &Service) -> bool {
 }
 
 /// Returns whether Muster's service `active` publishes one of the service's ingress ports.
-fn shares_ingress_port(service: &ImportedService, active: &Service) -> bool {
+fn shares_ingress_port(service: &ImportedService, active: &ServiceView) -> bool {
     active.ports.iter().any(|taken| {
         let mut needed_ports = service.spec.endpoint.ingress_ports();
         needed_ports.any(|needed| needed.conflicts_with(taken))
@@ -492,9 +492,9 @@ impl ImageProbe {
     /// Returns what the probe still waits for. Fails if too many of its tasks have failed.
     pub(in crate::commands::import) fn progress(
         &self,
-        tasks: &[Task],
+        tasks: &[TaskView],
     ) -> Result<Option<String>, String> {
-        let probe_tasks: Vec<&Task> = tasks_of_service(tasks, &self.spec.name);
+        let probe_tasks: Vec<&TaskView> = tasks_of_service(tasks, &self.spec.name);
         let running = probe_tasks.iter().filter(|task| is_running(task)).count();
         if running >= self.needed {
             return Ok(None);
@@ -524,8 +524,8 @@ impl ServiceStart {
     /// count.
     pub(in crate::commands::import) fn shortfall(
         &self,
-        tasks: &[Task],
-        is_counted: impl Fn(&Task) -> bool,
+        tasks: &[TaskView],
+        is_counted: impl Fn(&TaskView) -> bool,
     ) -> Option<String> {
         let service_tasks = tasks_of_service(tasks, &self.spec.name);
         // A service with a long restart delay may exit on purpose, to run at intervals.
@@ -562,7 +562,7 @@ impl ServiceStart {
 }
 
 /// Returns the tasks of the service with this name. Those of a removed service of the same name are left out.
-fn tasks_of_service<'t>(tasks: &'t [Task], name: &str) -> Vec<&'t Task> {
+fn tasks_of_service<'t>(tasks: &'t [TaskView], name: &str) -> Vec<&'t TaskView> {
     tasks
         .iter()
         .filter(|task| task.service_name == name && task.desired != DesiredState::Remove)
@@ -570,16 +570,16 @@ fn tasks_of_service<'t>(tasks: &'t [Task], name: &str) -> Vec<&'t Task> {
 }
 
 /// Returns whether the task is meant to run, and its node is not down.
-fn is_wanted(task: &Task) -> bool {
+fn is_wanted(task: &TaskView) -> bool {
     task.desired <= DesiredState::Running && !task.node_is_down
 }
 
-pub(in crate::commands::import) fn is_running(task: &Task) -> bool {
+pub(in crate::commands::import) fn is_running(task: &TaskView) -> bool {
     is_wanted(task) && task.status.state == TaskState::Running
 }
 
 /// Returns why tasks do not run: the first error, or else the first reason to wait.
-fn cause<'t>(tasks: &[&'t Task]) -> Option<&'t str> {
+fn cause<'t>(tasks: &[&'t TaskView]) -> Option<&'t str> {
     let error = tasks.iter().find_map(|&task| task.status.error.as_deref());
     error.or_else(|| tasks.iter().find_map(|&task| task.waiting.as_deref()))
 }

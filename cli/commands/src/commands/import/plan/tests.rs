@@ -26,21 +26,21 @@ use super::{
 };
 use crate::{
     commands::import::{journal::SwitchJournal, survey::SwarmSurvey, swarm::SwarmService},
-    object::{Node, Service},
+    view::{NodeView, ServiceView},
 };
 
 fn read<T: DeserializeOwned>(json: Value) -> T {
     serde_json::from_value(json).expect("an object of Docker")
 }
 
-fn muster_node(number: u32) -> Node {
+fn muster_node(number: u32) -> NodeView {
     let description = v1::NodeDescription {
         hostname: format!("host{number}"),
         engine: "docker".to_owned(),
         resources: Some(v1::Resources::default()),
         ..Default::default()
     };
-    Node {
+    NodeView {
         system_memory: None,
         public_ips: Vec::new(),
         id: NodeId::from_bits(number.into()).to_string(),
@@ -62,7 +62,7 @@ fn muster_node(number: u32) -> Node {
 }
 
 fn add_own(survey: &mut SwarmSurvey, spec: ServiceSpec) {
-    let service = Service {
+    let service = ServiceView {
         id: format!("own-{}", spec.name),
         version: 1,
         created_at: Timestamp::from_millis(0),

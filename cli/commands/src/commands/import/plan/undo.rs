@@ -29,8 +29,8 @@ use crate::{
         },
         volume::progress::is_active,
     },
-    object::{Service, node},
     spec::difference,
+    view::{ServiceView, node},
 };
 
 #[derive(Debug, Default)]
@@ -365,7 +365,7 @@ fn comparable(spec: &ServiceSpec) -> ServiceSpec {
 }
 
 /// Describes how Muster's service `active` differs from the one that the switch has started.
-fn changes(survey: &SwarmSurvey, switched: &ImportedService, active: &Service) -> Vec<String> {
+fn changes(survey: &SwarmSurvey, switched: &ImportedService, active: &ServiceView) -> Vec<String> {
     let mut lines = difference::services(&comparable(&switched.spec), &comparable(&active.spec));
     let container = &active.spec.task.container;
     // If the journal has no digest, the service's previous spec is the best evidence of the one at the switch.
@@ -389,7 +389,7 @@ fn changes(survey: &SwarmSurvey, switched: &ImportedService, active: &Service) -
 fn changed_files<'a>(
     survey: &SwarmSurvey,
     saved: &SavedService,
-    active: &'a Service,
+    active: &'a ServiceView,
 ) -> Vec<&'a FileMount> {
     let files = active.spec.task.container.files.iter();
     files
@@ -425,7 +425,7 @@ fn was_mounted_at_switch(saved: &SavedService, pin: FilePin) -> bool {
 }
 
 /// Returns whether a service that runs in Muster is in a stack or a network of the group's `members`.
-fn is_left_behind(service: &Service, members: &[ImportedService]) -> bool {
+fn is_left_behind(service: &ServiceView, members: &[ImportedService]) -> bool {
     if is_held(service) || service.spec.role.run_kind().is_some() {
         return false;
     }

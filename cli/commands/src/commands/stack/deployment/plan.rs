@@ -14,7 +14,7 @@ use muster_types::{project::SOURCE_LABEL, service::ServiceSpec, time::Timestamp}
 use crate::{
     error::Error,
     format::text::{listed, one_line},
-    object::unreadable,
+    response::unreadable,
     spec::difference,
 };
 

@@ -1,4 +1,5 @@
-//! A task as the daemon reports it.
+//! A task together with what the leader adds to it, such as whether its node is down. The details of why it waits
+//! arrive only as a message.
 
 use muster_proto::v1;
 use muster_types::{
@@ -9,11 +10,15 @@ use muster_types::{
     waiting::{WaitingOn, WaitingReason},
 };
 
-use super::{all, network::Address, read, required};
-use crate::{error::Error, format::text::one_line};
+use super::{network::AddressView, service::read_ports};
+use crate::{
+    error::Error,
+    format::text::one_line,
+    response::{all, read, required},
+};
 
 #[derive(Clone, Debug)]
-pub struct Task {
+pub struct TaskView {
     pub id: String,
     pub version: u64,
     pub created_at: Timestamp,
@@ -24,7 +29,7 @@ pub struct Task {
     pub spec: TaskSpec,
     pub host_ports: Vec<PortConfig>,
     /// Address in each network of `spec`, in the same order. Empty until the task has a node.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<AddressView>,
     pub node_id: Option<String>,
     pub desired: DesiredState,
     pub status: TaskStatus,
@@ -51,7 +56,7 @@ pub struct Task {
 /// Text for a task whose node is down.
 const LOST: &str = "its node is down, so it is not known whether it still runs";
 
-impl Task {
+impl TaskView {
     /// Returns text such as `web.3`, or `web.<node id>` in a global service.
     #[must_use]
     pub fn name(&self) -> String {
@@ -164,7 +169,7 @@ impl Task {
     }
 }
 
-impl TryFrom<v1::Task> for Task {
+impl TryFrom<v1::Task> for TaskView {
     type Error = Error;
 
     fn try_from(task: v1::Task) -> Result<Self, Error> {
@@ -180,7 +185,7 @@ impl TryFrom<v1::Task> for Task {
             slot: required("a task's slot", task.slot)?,
             template_version: task.template_version,
             spec: required("a task's spec", task.spec)?,
-            host_ports: super::service::ports(task.host_ports)?,
+            host_ports: read_ports(task.host_ports)?,
             addresses: all(task.addresses)?,
             node_id: task.node_id,
             desired,

@@ -1,22 +1,5 @@
-//! The daemon's responses in the form that commands use. Wire types stop here: states become closed
-//! enums, and times become timestamps. A response that cannot be converted is rejected as a whole.
-//!
-//! These types are separate from the manager's own, because the wire carries less information. For
-//! example, the details of why a task waits arrive only as text.
-
-pub mod cluster;
-pub mod file;
-pub mod network;
-pub mod node;
-pub mod service;
-pub mod task;
-
-pub use cluster::Cluster;
-pub use file::{File, FileDetails};
-pub use network::Network;
-pub use node::{ManagerStatus, Node};
-pub use service::Service;
-pub use task::Task;
+//! Reads the daemon's responses into domain types and views. A response that cannot be converted is rejected as a
+//! whole.
 
 use muster_proto::convert::ConvertError;
 
