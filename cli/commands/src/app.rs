@@ -1,6 +1,7 @@
 //! Parses the whole command line and passes each command to its module.
 
 mod accept;
+mod command_line;
 mod completion;
 pub(crate) mod help;
 pub(crate) mod usage;

@@ -1,15 +1,13 @@
 //! `muster completion`. The scripts know commands and flags, and call back for the names of objects.
 
-mod line;
-
 use std::time::Duration;
 
 use clap_complete::Shell;
 use muster_proto::v1;
 
-use self::line::{CommandLine, WordKind};
+use super::command_line::{CommandLine, WordKind, is_called};
 use crate::{
-    app::{self, usage::is_called},
+    app,
     connect::{Daemon, Host, context_file::ContextFile},
     context::Context,
     environment::CommandEnvironment,

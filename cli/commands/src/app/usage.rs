@@ -16,6 +16,7 @@ use clap::{
 use docker::Equivalent;
 use muster_types::parse::{self, ParseError};
 
+use super::command_line::is_called;
 use crate::{error::Error, flags};
 
 /// Maximum number of flags that one warning names.
@@ -234,11 +235,4 @@ fn command_at<'a>(root: &'a Command, path: &[String]) -> &'a Command {
 
 fn has_flag(command: &Command, long: &str) -> bool {
     command.get_arguments().any(|flag| is_called(flag, long))
-}
-
-pub(crate) fn is_called(flag: &Arg, long: &str) -> bool {
-    flag.get_long() == Some(long)
-        || flag
-            .get_all_aliases()
-            .is_some_and(|aliases| aliases.contains(&long))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Command as Clap;
 
 use super::*;
-use crate::app::{self, usage::is_called};
+use crate::app::{self, command_line::is_called};
 
 /// Commands in `docker --help` of docker/cli from 2026-08.
 const DOCKERS: &str = "attach bake build builder checkpoint commit config container context cp \

@@ -1,9 +1,7 @@
-//! Finds the role of each word in an unfinished command line, so that completion knows what may
-//! follow. Clap reports this only for lines that it accepts.
+//! Finds the role of each word in a command line that is unfinished or wrong, for completion and for
+//! usage errors. Clap reports this only for lines that it accepts.
 
 use clap::{Arg, Command};
-
-use crate::app::usage::is_called;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WordKind {
@@ -120,6 +118,13 @@ fn awaits_value<'c>(flags: &[&'c Arg], word: &str) -> Option<&'c Arg> {
         }
     }
     None
+}
+
+pub(super) fn is_called(flag: &Arg, long: &str) -> bool {
+    flag.get_long() == Some(long)
+        || flag
+            .get_all_aliases()
+            .is_some_and(|aliases| aliases.contains(&long))
 }
 
 #[cfg(test)]
