@@ -16,7 +16,7 @@ use clap::{
 use docker::Equivalent;
 use muster_types::parse::{self, ParseError};
 
-use super::command_line::is_called;
+use super::command_line::{CommandLine, WordKind, is_called};
 use crate::{error::Error, flags};
 
 /// Maximum number of flags that one warning names.
@@ -110,7 +110,8 @@ fn flag_tip(command: &Command, name: &str) -> Option<String> {
 }
 
 /// Checks the dashes of the words before the one that clap's error quotes. After a flag with wrong
-/// dashes, clap would quote the flag's value, which may be a password or a token.
+/// dashes, clap would quote the flag's value, which may be a password or a token. The values of
+/// flags and the arguments of the command in the container may be any text, so they are skipped.
 pub(crate) fn check_rejected(
     error: &clap::Error,
     root: &Command,
@@ -126,11 +127,12 @@ pub(crate) fn check_rejected(
         _ => words.iter().position(|word| Some(word) == quoted.as_ref()),
     };
     let (path, _) = split_at_command(root, words);
-    check_dashes(
-        command_at(root, &path),
-        &words[..position.unwrap_or(0)],
-        &[],
-    )
+    let line = CommandLine::read(root, &words[..position.unwrap_or(0)]);
+    let checked = line.words.iter().filter_map(|(kind, word)| match kind {
+        WordKind::Flag | WordKind::Argument => Some(*word),
+        WordKind::Value | WordKind::Literal | WordKind::Program => None,
+    });
+    check_dashes(command_at(root, &path), checked)
 }
 
 /// Checks the dashes in a line that clap has accepted, and returns a warning if there is one.
@@ -148,7 +150,12 @@ pub(crate) fn check_accepted(
         .filter(takes_any_text)
         .flat_map(|arg| raw_values(matches, arg.get_id().as_str()))
         .collect();
-    check_dashes(command, words, &values)?;
+    let checked = words
+        .iter()
+        .map(String::as_str)
+        .take_while(|word| *word != "--")
+        .filter(|word| !values.contains(word));
+    check_dashes(command, checked)?;
 
     let image_and_args = raw_values(matches, hosts::IMAGE_AND_ARGS);
     let before_image = words.iter().rev().nth(image_and_args.len());
@@ -159,12 +166,9 @@ pub(crate) fn check_accepted(
 }
 
 /// Rejects the words that clap would take for something else: `-env` for `-e nv`, and a word that
-/// begins with a symbol outside ASCII for a name. Skips `values`, and all words after `--`.
-fn check_dashes(command: &Command, words: &[String], values: &[&str]) -> Result<(), Error> {
-    for word in words.iter().take_while(|word| *word != "--") {
-        if values.contains(&word.as_str()) {
-            continue;
-        }
+/// begins with a symbol outside ASCII for a name.
+fn check_dashes<'a>(command: &Command, words: impl Iterator<Item = &'a str>) -> Result<(), Error> {
+    for word in words {
         let flag = without_value(word);
         if let Some(first) = flag.chars().next()
             && !parse::is_ascii_or_alphanumeric(first)
@@ -235,4 +239,41 @@ fn command_at<'a>(root: &'a Command, path: &[String]) -> &'a Command {
 
 fn has_flag(command: &Command, long: &str) -> bool {
     command.get_arguments().any(|flag| is_called(flag, long))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::app;
+
+    /// Returns the complaint about the dashes of a line that clap rejects.
+    fn wrong_dashes(line: &str) -> Option<String> {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let mut root = flags::alike(app::plain());
+        let error = root
+            .try_get_matches_from_mut(format!("muster {line}").split(' '))
+            .expect_err("clap rejects the line");
+        check_rejected(&error, &root, &words)
+            .err()
+            .map(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_value_in_a_rejected_line_is_not_taken_for_a_flag() {
+        for line in [
+            "service logs --search -follow --tail many web",
+            "service logs --search \u{2192} --tail many web",
+            "service logs --search -follow --help",
+            "service create --env --privileged app:1",
+            "service create --replicas=many app:1 -name many",
+        ] {
+            assert_eq!(wrong_dashes(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn wrong_dashes_after_a_value_are_found() {
+        let complaint = wrong_dashes("service create --name web -hostname db app:1");
+        assert!(complaint.is_some_and(|message| message.contains("write --hostname")));
+    }
 }
