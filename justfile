@@ -4,7 +4,7 @@
 verify:
     .ci/run
 
-# Every test on both engines, or a part or an area of them
+# The full tier, or a part or an area of it
 full *ARGS:
     tests/full {{ARGS}}
 

@@ -58,7 +58,7 @@ match($0, /SKIPPED [^ ]+: /) { skipped++; reasons[substr($0, RSTART + RLENGTH)]+
 
 END {
     end_executable()
-    printf "%d passed, %d failed, %d skipped, %d only in the full tier\n", passed - skipped, failed, skipped, ignored
+    printf "%d passed, %d failed, %d skipped, %d only in later tiers\n", passed - skipped, failed, skipped, ignored
     for (reason in reasons) printf "%5d skipped: %s\n", reasons[reason], reason
     printf "%s", failures
 }

@@ -8,6 +8,7 @@ use syn::{Ident, ItemFn, LitInt, meta::ParseNestedMeta, parse_macro_input};
 enum Tier {
     Gate,
     Full,
+    Release,
 }
 
 #[derive(Default)]
@@ -16,6 +17,7 @@ struct Arguments {
     variants: Vec<(Tier, Option<Ident>)>,
     alone: bool,
     failover: bool,
+    paired: bool,
     lease: Option<LitInt>,
     minutes: Option<LitInt>,
 }
@@ -25,11 +27,17 @@ impl Arguments {
         match meta.path.require_ident()?.to_string().as_str() {
             "gate" => self.parse_engines(Tier::Gate, meta)?,
             "full" => self.parse_engines(Tier::Full, meta)?,
+            "release" => self.parse_engines(Tier::Release, meta)?,
             "alone" => self.alone = true,
-            "failover" => (self.failover, self.alone) = (true, true),
+            "failover" => self.failover = true,
+            "paired" => self.paired = true,
             "lease" => self.lease = Some(meta.value()?.parse()?),
             "minutes" => self.minutes = Some(meta.value()?.parse()?),
-            _ => return Err(meta.error("expected gate, full, alone, failover, lease or minutes")),
+            _ => {
+                return Err(meta.error(
+                    "expected gate, full, release, alone, failover, paired, lease or minutes",
+                ));
+            }
         }
         if self.failover && self.lease.is_some() {
             return Err(meta.error("a test of failover has the default lease"));
@@ -39,17 +47,52 @@ impl Arguments {
 
     fn parse_engines(&mut self, tier: Tier, meta: &ParseNestedMeta<'_>) -> syn::Result<()> {
         if !meta.input.peek(syn::token::Paren) {
-            self.variants.push((tier, None));
-            return Ok(());
+            return self.add_variant(tier, None, meta);
         }
         meta.parse_nested_meta(|meta| {
             let engine = meta.path.require_ident()?;
             if engine != "embedded" && engine != "docker" {
                 return Err(meta.error("expected embedded or docker"));
             }
-            self.variants.push((tier, Some(engine.clone())));
-            Ok(())
+            self.add_variant(tier, Some(engine.clone()), &meta)
         })
+    }
+
+    fn add_variant(
+        &mut self,
+        tier: Tier,
+        engine: Option<Ident>,
+        meta: &ParseNestedMeta<'_>,
+    ) -> syn::Result<()> {
+        if self.variants.iter().any(|(_, other)| *other == engine) {
+            return Err(meta.error("name only the first tier in which an engine runs"));
+        }
+        self.variants.push((tier, engine));
+        Ok(())
+    }
+
+    fn validate(&self) -> Result<(), &'static str> {
+        if self.variants.iter().all(|(tier, _)| *tier == Tier::Release) {
+            return Err("name the test's tier: gate or full; release is only for a second engine");
+        }
+        if self.paired && (self.alone || !self.failover) {
+            return Err("paired needs failover, and excludes alone");
+        }
+        Ok(())
+    }
+
+    /// Returns the last part of a test's name. `tests/full` and `.config/nextest.toml` select tests by it.
+    fn variant_name(&self, tier: Tier, engine: Option<&Ident>) -> String {
+        let mut name = engine.map_or_else(|| "sandbox".to_owned(), Ident::to_string);
+        if self.paired {
+            name.push_str("_paired");
+        } else if self.alone || self.failover {
+            name.push_str("_alone");
+        }
+        if tier == Tier::Release {
+            name.push_str("_release");
+        }
+        name
     }
 }
 
@@ -61,8 +104,8 @@ pub fn test(attribute: TokenStream, item: TokenStream) -> TokenStream {
     let parser = syn::meta::parser(|meta| arguments.parse(&meta));
     parse_macro_input!(attribute with parser);
     let function = parse_macro_input!(item as ItemFn);
-    if arguments.variants.is_empty() {
-        return quote!(compile_error!("name the test's tier: gate or full");).into();
+    if let Err(message) = arguments.validate() {
+        return quote!(compile_error!(#message);).into();
     }
 
     let name = &function.sig.ident;
@@ -72,29 +115,30 @@ pub fn test(attribute: TokenStream, item: TokenStream) -> TokenStream {
         .any(|attribute| attribute.path().segments[0].ident == "tokio");
     let runtime = (function.sig.asyncness.is_some() && !has_runtime)
         .then(|| quote!(#[tokio::main(flavor = "current_thread")]));
-    let alone = arguments.alone;
+    // Only nextest forms pairs. Under Cargo, a paired test runs alone.
+    let alone = arguments.alone || arguments.failover;
     let timers = match &arguments.lease {
         Some(seconds) => quote!(Timers::Relaxed { lease_seconds: #seconds }),
         None if arguments.failover => quote!(Timers::Production),
         None => quote!(Timers::RELAXED),
     };
-    let minutes = (arguments.minutes).map_or(quote!(TestSpec::MINUTES), |minutes| quote!(#minutes));
+    let minutes = arguments
+        .minutes
+        .as_ref()
+        .map_or(quote!(TestSpec::MINUTES), |minutes| quote!(#minutes));
     let tests = arguments.variants.iter().map(|(tier, engine)| {
-        // `.config/nextest.toml` finds the tests that run alone by this suffix.
-        let variant = match (engine, alone) {
-            (Some(engine), true) => format!("{engine}_alone"),
-            (Some(engine), false) => engine.to_string(),
-            (None, true) => "sandbox_alone".to_owned(),
-            (None, false) => "sandbox".to_owned(),
-        };
+        let variant = arguments.variant_name(*tier, engine.as_ref());
         let ident = Ident::new(&variant, name.span());
         let engine = match engine {
             Some(engine) if engine == "docker" => quote!(Some(ContainerEngine::Docker)),
             Some(_) => quote!(Some(ContainerEngine::Embedded)),
             None => quote!(None),
         };
-        let ignore =
-            (*tier == Tier::Full).then(|| quote!(#[ignore = "in the full tier: tests/full"]));
+        let ignore = match tier {
+            Tier::Gate => quote!(),
+            Tier::Full => quote!(#[ignore = "in the full tier: tests/full"]),
+            Tier::Release => quote!(#[ignore = "in the release tier: tests/full --before-release"]),
+        };
         quote! {
             #[test]
             #ignore
