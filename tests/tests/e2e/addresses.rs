@@ -42,7 +42,7 @@ fn wait_problem(laptop: &Laptop, words: &str) {
     ));
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15, minutes = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15, minutes = 15)]
 fn a_client_resolves_the_shop_through_a_power_cut() {
     require!(shop::present().and(knot::present()));
     let mut shop = Shop::prepare(binary());
@@ -91,7 +91,7 @@ fn a_client_resolves_the_shop_through_a_power_cut() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover, paired)]
 fn records_follow_a_lost_leader_a_drain_and_a_shutdown_but_no_daemon() {
     require!(busybox::present().and(knot::present()));
     let (mut laptop, knot) = start(&engine::real(), 3);

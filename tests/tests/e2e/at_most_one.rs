@@ -176,7 +176,7 @@ fn check(
     witness.ran.clear();
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover, paired)]
 fn never_two_at_once() {
     require!(hosts::present());
     let images = Images::make(&["1.0.0"]);
@@ -258,7 +258,7 @@ fn never_two_at_once() {
 
 /// Checks services that keep running in isolation. Surplus tasks and tasks of removed services stop
 /// when their node is back.
-#[muster_lab::test(gate(embedded), full(docker), lease = 10)]
+#[muster_lab::test(gate(embedded), release(docker), lease = 10)]
 fn a_returning_node_stops_its_surplus_tasks() {
     require!(hosts::present());
     let images = Images::make(&["1.0.0"]);

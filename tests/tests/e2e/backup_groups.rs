@@ -19,7 +19,7 @@ const WRITER: &str = "trap 'exit 0' TERM; n=0; [ ! -e /db/n ] || { echo $(($(cat
                       /db/n))) >/tmp/gap; n=$(cat /redo/n); }; while :; do n=$((n + 1)); for v in \
                       redo db; do echo $n >/$v/new; mv /$v/new /$v/n; done; sleep 0.02; done";
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_database_and_its_log_are_backed_up_at_one_moment_and_restored_together() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);

@@ -149,7 +149,7 @@ fn a_damaged_backup_blocks_only_what_needs_it() {
     assert_eq!(lab.shell("app", "cat /v/rows"), "old");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_dump_that_fails_before_a_pipe_displaces_nothing() {
     require!(busybox::present());
     let lab = with_volume(1, 0);

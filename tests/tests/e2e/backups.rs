@@ -71,7 +71,7 @@ fn assert_same(original: &Path, copy: &Path) {
     assert!(allocated < 2 << 20, "{copy:?}: {allocated}");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
     require!(busybox::present().and_then(|()| backup_store::present()));
     let lab = BusyboxCluster::make(binary(), 2);

@@ -33,7 +33,7 @@ fn expiries(daemon: &Daemon) -> Vec<String> {
     ids.lines().map(expiry).collect()
 }
 
-#[muster_lab::test(full, failover)]
+#[muster_lab::test(full, failover, paired)]
 fn certificates_are_renewed_while_everything_runs() {
     let cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster[0].ok(&[

@@ -208,7 +208,7 @@ fn a_task_that_cannot_start_names_the_cause() {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn data_in_a_volume_of_the_image_alone_gets_a_note() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -291,7 +291,7 @@ fn commands_and_probes_leave_no_process_to_the_first_one() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn another_tag_of_the_same_image_keeps_the_containers() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -358,7 +358,7 @@ fn a_followed_log_continues_after_a_restart_of_its_node() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_global_service_counts_the_nodes_whose_tasks_are_rejected() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);
@@ -378,7 +378,7 @@ fn a_global_service_counts_the_nodes_whose_tasks_are_rejected() {
     assert_eq!(lab.muster("service ls --format {{.Replicas}}"), "0/2");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn dead_tasks_hold_no_image_and_the_log_driver_none_writes_nothing() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);

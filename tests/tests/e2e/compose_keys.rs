@@ -17,7 +17,7 @@ fn laptop() -> Laptop {
     laptop
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_port_listens_only_at_its_address_also_after_a_restart_and_a_rollback() {
     require!(busybox::present());
     let mut laptop = laptop();
@@ -78,7 +78,7 @@ services:
   closed: {image: "app:1", network_mode: none}
 "#;
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_health_check_reaches_its_own_task_by_name_and_the_network_none_reaches_nothing() {
     require!(busybox::present());
     let laptop = laptop();

@@ -59,7 +59,7 @@ services:
   seed: {image: "app:1", command: "wget -qO- http://my_db/", depends_on: [db]}
 "#;
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
     require!(busybox::present());
     let laptop = laptop(&engine::real());
@@ -224,7 +224,7 @@ services: {db: {<<: *app, volumes: ['old:/data'], secrets: [smtp]}}
 secrets: {smtp: {file: smtp.txt}}
 volumes: {old: {external: true}}";
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn an_external_volume_must_exist_and_a_secret_may_be_empty() {
     require!(busybox::present());
     let laptop = laptop(&engine::real());
@@ -337,7 +337,7 @@ fn tasks_go_only_to_nodes_that_have_their_path() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_path_that_no_node_has_fails_the_change_until_it_exists() {
     require!(busybox::present());
     let laptop = laptop(&engine::real());
@@ -363,7 +363,7 @@ services:
   web: {<<: *app, volumes: ['./conf/rules:/rules', '$HOME/app.conf:/settings']}
 ";
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_writable_file_of_the_host_is_mounted() {
     require!(busybox::present());
     let laptop = laptop(&engine::real());

@@ -54,7 +54,7 @@ fn a_port_in_host_mode_leads_to_the_present_container() {
 }
 
 /// A wait for the idle connections would outlast the test's deadline.
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn idle_connections_delay_no_stop_and_the_process_gets_its_grace_period() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -91,7 +91,7 @@ fn idle_connections_delay_no_stop_and_the_process_gets_its_grace_period() {
     }
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover, paired)]
 fn connections_to_a_task_on_a_lost_host_are_reset() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);
@@ -150,7 +150,7 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
 }
 
 /// Traefik reads the addresses of tasks every 15 s.
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn the_address_of_a_replaced_task_leads_to_a_ready_one() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);

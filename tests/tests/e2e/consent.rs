@@ -13,7 +13,7 @@ fn with_busybox() -> Laptop {
     laptop
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_renamed_volume_needs_consent() {
     require!(busybox::present());
     let laptop = with_busybox();

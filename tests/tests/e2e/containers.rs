@@ -194,7 +194,7 @@ fn exits_of_every_kind_are_distinguished() {
     wait_shown(&daemon, "sick", &["Failed", "unhealthy"]);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_missing_image_is_retried_and_reported() {
     let daemon = Daemon::cluster(binary(), engine::real());
     // The registry refuses connections immediately, so no name has to be resolved.

@@ -69,7 +69,7 @@ fn killed_in_the_middle_of_create() {
     no_orphan_and_no_double(&daemon, "web", 20);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn killed_in_the_middle_of_an_update() {
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let mut daemon = Daemon::cluster(binary(), engine::real());

@@ -78,7 +78,7 @@ fn under_load(addresses: [SocketAddr; 2], step: impl FnOnce()) -> usize {
     })
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 300)]
+#[muster_lab::test(full(embedded), release(docker), lease = 300)]
 fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);
@@ -140,7 +140,7 @@ fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
     wait_for_processes(&lab.cluster[0], 0);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_mounted_socket_outlives_the_daemon() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 1);

@@ -66,7 +66,7 @@ fn cp_carries_trees_both_ways_and_stays_inside_the_container() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn port_forward_reaches_the_loopback_of_a_task_across_a_restart() {
     require!(busybox::present());
     let laptop = laptop();

@@ -217,7 +217,7 @@ impl Database {
     }
 }
 
-#[muster_lab::test(full(embedded, docker), minutes = 15, failover)]
+#[muster_lab::test(full(embedded), release(docker), minutes = 15, failover, paired)]
 fn postgresql_keeps_every_acknowledged_row() {
     require!(shop::present());
     let mut database = Database::deploy(HOSTS);

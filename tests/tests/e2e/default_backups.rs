@@ -25,7 +25,7 @@ pub(crate) fn until_problems(lab: &BusyboxCluster, expected: &[&str]) -> String 
     lab.cluster[0].run(&["status"]).stdout
 }
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn data_without_a_store_is_a_problem_until_somebody_declines_its_backups() {
     require!(busybox::present());
     let lab = with_volume(1, 0);
@@ -69,7 +69,7 @@ volumes: {{cache: {{x-muster: {{backup: none}}}}}}",
     until_problems(&lab, &["backup-missing db"]);
 }
 
-#[muster_lab::test(full(embedded, docker), minutes = 10)]
+#[muster_lab::test(full(embedded), release(docker), minutes = 10)]
 fn a_store_gets_the_data_without_any_setting_and_keeps_its_other_backups() {
     require!(busybox::present());
     let lab = with_volume(2, 1);

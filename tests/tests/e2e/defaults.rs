@@ -75,7 +75,7 @@ fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -121,7 +121,7 @@ fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update()
     assert_eq!(lab.until_shell("cache", "ls -a /cache | xargs"), ". ..");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::V0_3));
@@ -216,7 +216,7 @@ fn data_that_cannot_be_pinned_is_a_problem() {
     assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn readers_see_no_password_in_a_command() {
     require!(busybox::present());
     let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
@@ -265,7 +265,7 @@ fn a_log_on_docker_engine_has_a_limit() {
     assert_eq!(options, "map[max-size:1g]\nmap[max-file:3 max-size:10m]");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_project_gets_what_its_file_says_and_a_kill_for_memory_is_reported() {
     require!(busybox::present());
     let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);

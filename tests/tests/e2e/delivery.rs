@@ -173,7 +173,7 @@ volumes: {data: {}}
 secrets: {key: {file: key}}
 "#;
 
-#[muster_lab::test(gate(embedded), full(docker), lease = 15)]
+#[muster_lab::test(gate(embedded), release(docker), lease = 15)]
 fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     require!(busybox::present());
     let mut laptop = laptop(NODES);
@@ -249,7 +249,7 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     laptop.until("admin service ls -q | wc -l | grep -x 3");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_run_succeeds_only_by_its_exit_code_and_can_be_stopped() {
     require!(busybox::present());
     let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
@@ -370,7 +370,7 @@ fn privileges_need_the_consent_of_the_cluster_and_each_card_goes_to_one_task() {
     laptop.ok("admin service rm cards");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_program_finds_the_driver_of_a_cdi_device() {
     require!(busybox::present().and_then(|()| command(&["cc", "--version"])));
     fs::create_dir_all("/var/run/cdi").expect("a directory");
@@ -417,7 +417,7 @@ fn an_image_is_pushed_while_the_second_node_is_down() {
     laptop.until("admin image ls --cluster --format '{{.Holders}}' | grep ,");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
     require!(busybox::present());
     let laptop = laptop(1);
@@ -437,7 +437,7 @@ fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
     laptop.ok("! admin audit | grep 'network rm.*failed'");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_single_run_goes_through_the_entrypoint_on_request() {
     require!(busybox::present());
     let laptop = laptop(1);

@@ -206,7 +206,7 @@ fn shell(text: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-#[muster_lab::test(full(embedded, docker), failover, minutes = 20)]
+#[muster_lab::test(full(embedded), release(docker), failover, minutes = 20)]
 fn the_demo_succeeds_on_a_starved_machine() {
     /// The demo's processes get about a twentieth of a core each.
     const LOOPS_PER_CORE: usize = 19;

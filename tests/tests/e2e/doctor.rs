@@ -54,7 +54,7 @@ fn wait_findings(site: &HostCluster, host: usize, expected: &[&str]) {
     });
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_port_in_host_mode_that_the_firewall_denies_is_a_problem() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);

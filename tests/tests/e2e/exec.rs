@@ -138,7 +138,7 @@ fn a_terminal_has_a_size_and_its_command_ends_with_it() {
     });
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn the_use_of_every_nodes_tasks_is_shown() {
     let (cluster, _images) = with_web();
     let format = "{{.Name}} {{.PIDs}} {{.MemUsage}}";

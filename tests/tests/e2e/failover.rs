@@ -102,7 +102,7 @@ fn clients_are_sent_to_no_node_that_is_down() {
 }
 
 /// The managers run no tasks, so their own failures do not affect the result.
-#[muster_lab::test(full, failover)]
+#[muster_lab::test(full, failover, paired)]
 fn leaders_that_die_or_sleep_restart_no_task() {
     let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 2);
     for number in 0..3 {

@@ -17,7 +17,7 @@ use crate::{
 
 const LIST: &str = "volume ls --former --format {{.Name}},{{.Origin}},{{.Kept}}";
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_removed_volume_comes_back_with_one_command() {
     require!(busybox::present());
     let mut lab = with_volume(2, 1);
@@ -84,7 +84,7 @@ fn a_removed_volume_comes_back_with_one_command() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn the_former_data_of_a_path_is_kept_beside_it() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -106,7 +106,7 @@ fn the_former_data_of_a_path_is_kept_beside_it() {
     assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 10)]
+#[muster_lab::test(full(embedded), release(docker), lease = 10)]
 fn a_returned_host_with_writes_that_a_restore_lacks_is_a_problem() {
     require!(busybox::present());
     let mut lab = with_volume(2, 1);

@@ -100,7 +100,7 @@ services:
   db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
 volumes: {db: }";
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn the_check_names_each_gap_until_it_is_closed() {
     require!(busybox::present());
     let laptop = Laptop::new(binary(), &engine::real(), 3);
@@ -157,7 +157,7 @@ fn the_check_names_each_gap_until_it_is_closed() {
     laptop.fails("admin cluster check", "`muster image push rare:1`");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_cluster_can_require_to_survive_each_loss() {
     require!(busybox::present());
     let laptop = Laptop::new(binary(), &engine::real(), 3);

@@ -283,7 +283,7 @@ fn different_files_wait_for_a_choice_and_a_directory_that_is_gone_is_not_created
     fails(&lab, "volume restore /etc/cron.d", "backup store");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_volume_on_a_disk_of_its_own_is_pinned_and_restored_only_while_that_is_empty() {
     require!(busybox::present().and_then(|()| small_disk::present()));
     let mut lab = BusyboxCluster::make(binary(), 1);
@@ -373,7 +373,7 @@ impl Drop for LoopDevice {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_volume_on_a_device_is_restored_also_after_it_was_formatted_again() {
     require!(busybox::present().and_then(|()| small_disk::present()));
     let lab = BusyboxCluster::make(binary(), 1);

@@ -91,7 +91,7 @@ fn an_image_is_loaded_used_and_removed() {
     assert_eq!(site.id(), "");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn what_is_no_image_is_rejected() {
     let site = ArchiveFixture::start();
     let file = |name: &str, content: &[u8]| {

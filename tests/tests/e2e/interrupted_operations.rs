@@ -209,7 +209,7 @@ impl Scenario {
     }
 }
 
-#[muster_lab::test(full(embedded, docker), minutes = 30)]
+#[muster_lab::test(full(embedded), release(docker), minutes = 30)]
 fn postgresql_keeps_its_rows_whichever_host_is_killed() {
     require!(shop::present().and_then(|()| backup_store::present()));
     let database = Database::deploy(1);

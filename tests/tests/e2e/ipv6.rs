@@ -57,7 +57,7 @@ fn restart_worker(laptop: &mut Laptop, flags: &[&str]) {
     laptop.cluster[1].restart();
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_new_cluster_serves_both_families_at_the_addresses_for_clients() {
     require!(busybox::present());
     let mut laptop = start(binary());
@@ -96,7 +96,7 @@ fn an_upgraded_node_gets_ipv6_and_its_record_only_on_request() {
     knot.wait_for("@", "AAAA", &["fd00::2"]);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn hosts_without_ipv4_form_a_cluster_without_flags() {
     require!(busybox::present());
     let mut laptop = start(binary());
@@ -125,7 +125,7 @@ fn hosts_without_ipv4_form_a_cluster_without_flags() {
     laptop.fails(join, "start it with --listen-addr '[::]:7377'");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_internal_network_has_no_way_to_its_host() {
     require!(busybox::present());
     let laptop = start(binary());

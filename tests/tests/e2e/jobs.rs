@@ -24,7 +24,7 @@ fn tasks(daemon: &Daemon) -> BTreeMap<String, Vec<(String, String)>> {
     tasks
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 10)]
+#[muster_lab::test(full(embedded), release(docker), lease = 10)]
 fn the_loss_of_the_leader_repeats_no_finished_task() {
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(binary(), &engine::real(), 3, 0);

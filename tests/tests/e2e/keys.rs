@@ -203,7 +203,7 @@ fn a_rotation_and_a_restore_name_the_credentials_that_return() {
     laptop.fails(as_ci, "token is wrong");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 10, minutes = 10)]
+#[muster_lab::test(full(embedded), release(docker), lease = 10, minutes = 10)]
 fn a_host_was_stolen() {
     require!(busybox::present().and(command(&["restic", "version"])));
     let mut laptop = Laptop::new(binary(), &engine::real(), 3);

@@ -76,7 +76,7 @@ fn say(script: &str) -> String {
     format!("admin exec web sh -c '({script}) >/proc/1/fd/1 2>/proc/1/fd/2'")
 }
 
-#[muster_lab::test(full(embedded, docker), minutes = 10)]
+#[muster_lab::test(full(embedded), release(docker), minutes = 10)]
 fn each_line_reaches_an_http_sink_or_is_counted() {
     require!(busybox::present());
     let mut laptop = start();
@@ -147,7 +147,7 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     laptop.until("admin status; [ ! -e $DATA1/agent/log-sink ]");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_node_that_missed_the_setting_sends_the_log_of_a_removed_service() {
     require!(busybox::present());
     let mut laptop = start();

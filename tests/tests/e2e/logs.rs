@@ -84,7 +84,7 @@ fn a_followed_stack_gains_services_before_and_after_a_leader_change() {
         .expect("it is ours");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn the_last_lines_and_the_charts_outlast_the_host_of_the_leader() {
     require!(busybox::present());
     let mut laptop = Laptop::new(binary(), &engine::real(), 3);

@@ -70,7 +70,7 @@ fn host_of(laptop: &Laptop, volume: &str) -> usize {
     (0..3).find(is_it).expect("a host")
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn the_name_the_ports_and_the_routes_follow_the_primary() {
     require!(busybox::present());
     let mut laptop = deployed();

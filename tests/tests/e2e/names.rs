@@ -66,7 +66,7 @@ fn tasks_resolve_by_every_name_that_they_have() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn port_53_can_be_published_beside_a_network() {
     require!(busybox::present());
     for (mode, is_first) in [("ingress", true), ("ingress", false), ("host", false)] {
@@ -101,7 +101,7 @@ fn port_53_can_be_published_beside_a_network() {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
     require!(busybox::present());
     let hosts = Hosts::make(1);
@@ -141,7 +141,7 @@ fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_task_leaves_a_host_that_has_got_a_route_into_its_network() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);

@@ -25,7 +25,7 @@ fn wait_responses(site: &HostCluster, tasks: usize) {
     });
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(docker), release(embedded), failover)]
 fn services_find_each_other_again_after_a_partition() {
     require!(site::present());
     let mut site = HostCluster::make(binary(), 3, 1);

@@ -115,7 +115,7 @@ pub(crate) fn call_during(web: SocketAddr, name: &str, least: u32, change: impl 
     request_count.into_inner()
 }
 
-#[muster_lab::test(full(embedded, docker), minutes = 10)]
+#[muster_lab::test(full(embedded), release(docker), minutes = 10)]
 fn services_talk_by_name_through_every_change() {
     require!(site::present());
     let mut site = HostCluster::make(binary(), 3, 3);

@@ -152,7 +152,7 @@ fn a_stack_has_its_options_in_the_containers() {
     });
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_volume_that_cannot_be_used_is_explained() {
     let images = Images::make(&["1.0.0"]);
     let name = format!("gone{}", reserve_port());
@@ -181,7 +181,7 @@ fn a_volume_that_cannot_be_used_is_explained() {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn logs_of_a_driver_that_cannot_be_read_say_so() {
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(binary(), engine::real());

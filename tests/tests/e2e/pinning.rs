@@ -87,7 +87,7 @@ fn every_replica_runs_the_resolved_digest_even_if_the_tag_moves() {
     runs_only(&daemon, &first, 3);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn pinned_services_can_be_changed_without_their_registry() {
     require!(registry::present());
     let mut registry = Registry::start();
@@ -107,7 +107,7 @@ fn pinned_services_can_be_changed_without_their_registry() {
     runs_only(&daemon, &pushed, 2);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back() {
     require!(registry::present());
     let mut registry = Registry::start();
@@ -133,7 +133,7 @@ fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back(
     runs_only(&daemon, &pushed, 1);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn pulls_from_an_unreachable_registry_are_retried_with_backoff() {
     require!(registry::present());
     let mut registry = Registry::start();
@@ -221,7 +221,7 @@ fn finished_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Time
         .collect()
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_unavailable_image_is_given_up_after_the_last_attempt_and_not_during_backoff() {
     let daemon = Daemon::cluster(binary(), engine::real());
     let mut create = vec![

@@ -187,7 +187,7 @@ fn wait_requests(loads: &[&Load]) {
     });
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover)]
 fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_down() {
     require!(site::present());
     let mut testbed = PowerTestbed::make();

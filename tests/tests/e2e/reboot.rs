@@ -55,7 +55,7 @@ fn a_wrong_data_directory_is_no_host_without_tasks() {
     assert!(said.contains("is not the data directory"), "{said}");
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover)]
 fn a_reboot_of_each_host_in_turn_drops_no_request() {
     require!(site::present());
     let mut site = HostCluster::make(binary(), HOSTS, HOSTS);

@@ -29,7 +29,7 @@ pub(crate) fn passphrase(dir: &Path, text: &str) -> PathBuf {
     path
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn quorum_lost_and_recovered_with_containers_untouched() {
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(binary(), &engine::real(), 3, 0);
@@ -83,7 +83,7 @@ fn quorum_lost_and_recovered_with_containers_untouched() {
 }
 
 /// The worker knows only one address, where no manager listens any more.
-#[muster_lab::test(full(embedded, docker), lease = 300)]
+#[muster_lab::test(full(embedded), release(docker), lease = 300)]
 fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.backup");

@@ -153,7 +153,7 @@ fn call_api(daemon: &Daemon, request: &str, credentials: &str, body: &str) -> St
     io::read_to_string(stream).expect("a response")
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_docker_client_logs_in_and_looks_up_an_image() {
     require!(registry::present());
     let (registry, image) = private_image();
@@ -185,7 +185,7 @@ fn write_config(dir: &Path, registry: &Registry) {
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o700)).expect("an executable");
 }
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn a_service_brings_the_credentials_of_the_docker_command() {
     require!(registry::present());
     let (registry, image) = private_image();
@@ -214,7 +214,7 @@ fn a_service_brings_the_credentials_of_the_docker_command() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn credentials_of_a_deployment_belong_to_its_service() {
     require!(registry::present());
     let (mut registry, image) = private_image();
@@ -242,7 +242,7 @@ fn credentials_of_a_deployment_belong_to_its_service() {
     assert!(other.stderr.contains("requires credentials"), "{other:?}");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_image_that_runs_is_found_by_its_tag_while_its_registry_is_away() {
     require!(registry::present());
     let mut registry = Registry::start();

@@ -146,7 +146,7 @@ fn wait_second_version(loads: &[Load]) {
     });
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn ten_thousand_requests_to_three_nodes_and_none_failed() {
     let web = WebService::start();
     let cluster = &web.cluster;
@@ -239,7 +239,7 @@ impl<'a> IdleClients<'a> {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn no_request_fails_during_stop_first_updates_and_scaling_or_on_idle_connections() {
     let web = WebService::start();
     let cluster = &web.cluster;

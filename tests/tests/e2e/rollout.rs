@@ -37,7 +37,7 @@ fn under_load(port: u16, work: impl FnOnce()) -> muster_demo::load::Tally {
     runtime.block_on(load.finish())
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let daemon = Daemon::cluster(binary(), engine::real());
@@ -100,7 +100,7 @@ fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_update_to_an_image_that_does_not_exist_rolls_back() {
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(binary(), engine::real());
@@ -130,7 +130,7 @@ fn an_update_to_an_image_that_does_not_exist_rolls_back() {
 
 /// The tasks of this service are to run forever. An exit without an error is a failure, too, and the
 /// output is the only trace of its cause.
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output() {
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(binary(), engine::real());
@@ -158,7 +158,7 @@ fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output()
     daemon.wait_running("web", 2);
 }
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn an_update_that_never_becomes_healthy_pauses_as_configured_and_keeps_the_evidence() {
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(binary(), engine::real());

@@ -83,7 +83,7 @@ fn lossless(name: &str, clients: &[HttpsClient], method: &str, step: impl FnOnce
     );
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover)]
 fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
     require!(site::present());
     let (clients, mut site) = start(3, 4);
@@ -137,7 +137,7 @@ fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
     assert!(!stored.contains("PRIVATE KEY"));
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_service_of_version_0_1_gets_a_route_and_keeps_its_task() {
     require!(site::present());
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
@@ -162,7 +162,7 @@ fn a_service_of_version_0_1_gets_a_route_and_keeps_its_task() {
     assert_eq!(muster(&site, "service ps -q web"), tasks);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn requests_decide_about_canaries() {
     require!(site::present());
     let (clients, site) = start(2, 2);
@@ -222,7 +222,7 @@ const TRAEFIK_LABELS: [&str; 5] = [
     "http.services.s.loadbalancer.server.port=8000",
 ];
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn routes_change_without_new_tasks_and_mistakes_are_explained() {
     require!(site::present().and(require::command(&["openssl", "version"])));
     let (clients, site) = start(1, 1);

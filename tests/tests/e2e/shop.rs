@@ -145,7 +145,7 @@ fn lossless(step: &str, tally: &Tally) {
     assert_eq!(tally.failures, Vec::<String>::new(), "{step}");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15, minutes = 15, alone)]
+#[muster_lab::test(full(docker), release(embedded), lease = 15, minutes = 15, alone)]
 fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     require!(shop::present());
     let mut week = ShopScenario {

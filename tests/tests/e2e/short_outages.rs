@@ -124,7 +124,7 @@ fn use_all(pools: &mut [TcpStream], context: &str) {
     }
 }
 
-#[muster_lab::test(full(embedded, docker), failover, minutes = 10)]
+#[muster_lab::test(full(embedded), release(docker), failover, paired, minutes = 10)]
 fn containers_and_idle_connections_outlast_cuts_of_6_and_20_seconds() {
     require!(busybox::present());
     let lab = BusyboxCluster::with_managers(binary(), HOSTS, MANAGERS);
@@ -194,7 +194,7 @@ fn exchange(stream: &mut TcpStream, request: &str) {
     }
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(embedded), release(docker), failover, paired)]
 fn only_idle_connections_through_another_node_outlast_a_cut() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);

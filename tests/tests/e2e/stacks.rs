@@ -18,7 +18,7 @@ fn deploy(lab: &BusyboxCluster, stack: &str, text: &str) {
     ));
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn two_stacks_share_a_network_and_each_finds_its_own_services() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -45,7 +45,7 @@ networks: {proxy: {external: true}}
     }
 }
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn a_stack_of_swarm_deploys_keeps_its_scale_and_is_done_when_the_old_tasks_are() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -78,7 +78,7 @@ configs: {c: {content: text}}
     );
 }
 
-#[muster_lab::test(full(embedded, docker), failover)]
+#[muster_lab::test(full(docker), release(embedded), failover)]
 fn a_cluster_without_faults_logs_no_warning_and_names_its_nodes() {
     require!(busybox::present());
     let site = HostCluster::make(binary(), 3, 3);

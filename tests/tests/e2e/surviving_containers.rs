@@ -29,7 +29,7 @@ pub(crate) fn placed(cluster: &Cluster, via: usize) -> BTreeSet<(String, String)
     found
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 10)]
+#[muster_lab::test(full(embedded), release(docker), lease = 10)]
 fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() {
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(binary(), &engine::real(), 3, 1);
@@ -74,7 +74,7 @@ fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() 
     assert_eq!(placed(&cluster, 0), kept);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_restart_of_the_daemons_restarts_no_container() {
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(binary(), &engine::real(), 3, 0);

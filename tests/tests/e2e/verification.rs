@@ -30,7 +30,7 @@ fn until_clean(lab: &BusyboxCluster, volumes: &str) {
     });
 }
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -88,7 +88,7 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_run_sees_no_data_of_production_through_a_directory_above_it() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);

@@ -37,7 +37,7 @@ fn join_anew(lab: &BusyboxCluster, host: usize) {
     lab.cluster[host].ok(&join.split_whitespace().take(4).collect::<Vec<_>>());
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn after_a_restore_no_task_starts_on_the_copy_that_a_move_has_left() {
     require!(busybox::present());
     let mut lab = with_volume(2, 0);
@@ -160,7 +160,7 @@ fn a_restore_names_the_loss_of_what_a_later_host_wrote_and_keeps_both_copies() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn after_a_restore_a_lost_node_holds_up_new_volumes_but_none_in_use() {
     require!(busybox::present());
     let mut lab = with_volume(3, 1);
@@ -208,7 +208,7 @@ fn prune_keeps_the_last_copy_while_the_current_one_does_not_respond() {
     assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_volume_stays_or_returns_if_its_task_cannot_start_on_the_target() {
     require!(busybox::present());
     let lab = with_volume(2, 0);
@@ -235,7 +235,7 @@ fn a_volume_stays_or_returns_if_its_task_cannot_start_on_the_target() {
     assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn prune_keeps_what_has_changed_in_an_outdated_copy_before_the_upgrade() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));

@@ -401,7 +401,7 @@ impl Drop for HostProgram {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn nothing_replaces_or_deletes_a_volume_that_a_program_of_the_host_writes_to() {
     require!(busybox::present());
     let lab = with_volume(2, 0);
@@ -447,7 +447,7 @@ fn nothing_replaces_or_deletes_a_volume_that_a_program_of_the_host_writes_to() {
     assert!(!beside.exists());
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn no_data_is_deleted_under_a_task_that_mounts_it_by_its_path() {
     require!(busybox::present());
     let lab = with_volume(1, 0);
@@ -494,7 +494,7 @@ fn a_task_waits_for_a_container_of_another_engine() {
     }
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn prune_takes_the_source_of_a_move_only_if_it_is_unchanged() {
     require!(busybox::present());
     let lab = with_volume(2, 0);
@@ -518,7 +518,7 @@ fn prune_takes_the_source_of_a_move_only_if_it_is_unchanged() {
     assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);

@@ -41,7 +41,7 @@ fn until_read(lab: &BusyboxCluster, service: &str, wanted: &str) {
     );
 }
 
-#[muster_lab::test(gate(embedded), full(docker))]
+#[muster_lab::test(gate(embedded), release(docker))]
 fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);
@@ -156,7 +156,7 @@ fn a_cut_archive_changes_nothing(lab: &BusyboxCluster, archive: &str) {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);
@@ -265,7 +265,7 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
     until_read(&lab, "kept", "rows");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
@@ -301,7 +301,7 @@ fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     assert_eq!(lab.muster("volume rm slot-2"), "slot-2");
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn after_a_restore_the_newest_generation_on_the_disks_counts() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 3);
@@ -347,7 +347,7 @@ fn after_a_restore_the_newest_generation_on_the_disks_counts() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn an_upgrade_pins_the_volumes_that_tasks_use() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));

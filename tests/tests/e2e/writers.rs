@@ -54,7 +54,7 @@ fn a_writer_waits_for_the_task_of_a_service_that_has_given_up_the_data() {
     lab.until_shell("new", "test -e /v/go");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn redis_gets_no_second_writer_on_any_path() {
     require!(shop::present());
     let laptop = with_shop_image("redis");
@@ -140,7 +140,7 @@ services:
     deploy: {mode: replicated-job, restart_policy: {condition: none}}
 volumes: {db: }";
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn postgresql_stops_a_second_server_of_its_own_stack() {
     const IN_USE: &str = "pre-existing shared memory block";
     const SQL: &str = "admin exec shop_db psql -h127.0.0.1 -Ushop -qAtc";
@@ -216,7 +216,7 @@ volumes: {{data: , other: }}"
     laptop.until("! pgrep -f '^/idle idle'");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_node_holds_back_a_task_whose_mount_leads_to_the_data_of_another_stack() {
     require!(busybox::present());
     let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);

@@ -71,7 +71,7 @@ fn recipe() -> &'static str {
     command.expect("the manual has a CI job")
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn the_ci_job_of_the_manual_ships_the_code_and_the_files_of_its_checkout() {
     require!(busybox::present().and_then(|()| require::command(&["buildah", "--version"])));
     let release = require!(ReleasedBinary::of(released::V0_3));

@@ -106,7 +106,7 @@ fn report(laptop: &Laptop, step: &str) {
     .expect("stderr");
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 10, minutes = 15, alone)]
+#[muster_lab::test(full(embedded), release(docker), lease = 10, minutes = 15, alone)]
 fn the_shop_on_patroni_loses_no_row() {
     require!(shop::present());
     let mut laptop = deployed();

@@ -31,7 +31,7 @@ fn start(binary: &str) -> Laptop {
     laptop
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn options_outlast_an_update_and_a_rollback() {
     require!(busybox::present());
     let laptop = start(binary());
@@ -64,7 +64,7 @@ fn options_outlast_an_update_and_a_rollback() {
     laptop.until(&denied);
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     require!(busybox::present());
     let laptop = start(binary());
@@ -110,7 +110,7 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     laptop.ok("admin service rm next 2>&1 | grep 'warning: .*b.test.*there is no service next'");
 }
 
-#[muster_lab::test(full(embedded, docker), minutes = 10)]
+#[muster_lab::test(full(embedded), release(docker), minutes = 10)]
 fn a_release_that_does_not_serve_its_route_replaces_no_task() {
     require!(busybox::present());
     let laptop = start(binary());
@@ -149,7 +149,7 @@ fn a_release_that_does_not_serve_its_route_replaces_no_task() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn the_history_keeps_a_failed_route_and_a_rollback_passes_over_it() {
     require!(busybox::present());
     let laptop = start(binary());
@@ -182,7 +182,7 @@ fn the_history_keeps_a_failed_route_and_a_rollback_passes_over_it() {
     laptop.until(&format!("{history} | tail -1 | grep deployed"));
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded), release(docker))]
 fn tasks_that_serve_no_route_themselves_can_be_updated() {
     require!(busybox::present());
     let laptop = start(binary());
