@@ -15,6 +15,7 @@ mod volumes;
 
 mod api_sockets;
 mod cleanup;
+mod cluster_images;
 mod confinement;
 mod containers;
 mod credentials;
@@ -41,6 +42,7 @@ pub use agent::{
     pass_to_network_process,
 };
 pub use api_sockets::ApiSockets;
+pub use cluster_images::{ImagePeers, NodeImageStore};
 pub use containers::{Caller, Containers, ExecStream, copy_process, run_command, usage};
 pub use files::dir as files_dir;
 pub use muster_engine::detach;

@@ -6,10 +6,10 @@
 //! the daemon exits so that the host never runs only half of its parts.
 
 mod agent;
-pub(crate) mod cluster_images;
 pub(crate) mod component;
 pub(crate) mod containers;
 mod environment;
+mod image_peers;
 mod manager;
 pub(crate) mod preflight;
 pub(crate) mod probe;
@@ -19,6 +19,7 @@ pub(crate) mod router;
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
+use muster_agent::NodeImageStore;
 use muster_manager::{
     Manager, Start as Beginning,
     api::authorization::AccessDenied,
@@ -36,7 +37,7 @@ use self::manager::{heal, open, run_until_shutdown, services};
 use crate::{
     identity::record::{Lock, Record},
     member::{
-        cluster_images::NodeImageStore, component::Component, containers::Containers,
+        component::Component, containers::Containers, image_peers::TlsImagePeers,
         preflight::LocalHost, router::Router,
     },
     storage::data_dir::{DataDir, remove},
@@ -117,7 +118,12 @@ impl Member {
             handle.clone(),
             record.node_id,
         ));
-        let images = NodeImageStore::attach(&environment, &record, &keeper, &handle);
+        let peers = TlsImagePeers {
+            keeper: keeper.clone(),
+            managers: ManagerAddresses::of(&handle, &record),
+        };
+        let images = NodeImageStore::new(&handle, Arc::new(peers), hostname());
+        handle.provide(Arc::new(images.clone()), environment.settings.idle_program);
         preflight.attach_images(images.clone());
         let port = Port::new(
             port_options(&keeper, &environment.proxy, &handle, &usage, images),

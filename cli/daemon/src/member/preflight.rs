@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use muster_agent::executor::Executor;
+use muster_agent::{NodeImageStore, executor::Executor};
 use muster_manager::platform::preflight::Preflight;
 use muster_proto::v1;
 use muster_types::{
@@ -19,8 +19,6 @@ use muster_types::{
     registry::{CredentialsError, RegistryCredentials},
 };
 use tokio::sync::Semaphore;
-
-use crate::member::cluster_images::NodeImageStore;
 
 /// Number of processes at a time that open a store with its password. Each needs 128 MiB for that.
 const STORE_JOBS_MAX: usize = 3;

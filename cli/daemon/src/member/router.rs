@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, FutureExt};
-use muster_agent::{Caller, Containers};
+use muster_agent::{Caller, Containers, NodeImageStore};
 use muster_manager::ca::{IdentityKeeper, PeerIdentity};
 use muster_proto::v1::{
     self,
@@ -22,10 +22,7 @@ use muster_proto::v1::{
 use tonic::{Request, Response, Status, body::Body, server::NamedService};
 use tower::Service;
 
-use crate::{
-    member::{cluster_images::NodeImageStore, probe::Responder},
-    transport::proxy::ManagerProxy,
-};
+use crate::{member::probe::Responder, transport::proxy::ManagerProxy};
 
 /// Maximum number of managers in one call, and maximum length of each address. Muster's own calls
 /// stay within both limits.

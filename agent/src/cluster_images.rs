@@ -19,15 +19,15 @@ use std::{
 };
 
 use futures_util::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use muster_agent::executor::Executor;
-use muster_manager::ca::{ExpectedPeer, IdentityKeeper};
 use muster_proto::v1::{
     self, node_images_client::NodeImagesClient, node_images_server::NodeImages,
 };
-use muster_types::{cluster_image::CHUNK_BYTES, container::ContainerSpec, lock::MutexExt, parse};
+use muster_types::{
+    cluster_image::CHUNK_BYTES, container::ContainerSpec, id::NodeId, lock::MutexExt, parse,
+};
 use tokio::{
     io::AsyncReadExt,
     sync::{OwnedMutexGuard, mpsc},
@@ -36,22 +36,29 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use self::blobs::BlobDirectory;
-use crate::{
-    identity::record::Record,
-    member::{MemberEnvironment, hostname},
-    transport::manager_addresses::ManagerAddresses,
-};
+use crate::{agent::Handle, executor::Executor};
 
 /// Maximum number of received chunks that wait to be written to the disk.
 const CHUNKS_QUEUED_MAX: usize = 4;
 /// Maximum time to wait for the next message of a blob's sender.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The store's way to the managers and to other nodes. The daemon provides it, because it has the node's certificate.
+#[async_trait::async_trait]
+pub trait ImagePeers: std::fmt::Debug + Send + Sync {
+    /// Returns a channel that reaches only this node. `address` is `host:port`.
+    fn channel(&self, node: NodeId, address: &str) -> io::Result<Channel>;
+
+    /// Requests an image's variants and holders from any manager.
+    async fn find_image(&self, digest: &str) -> io::Result<v1::ClusterImage>;
+}
+
 #[derive(Clone, Debug)]
-pub(crate) struct NodeImageStore {
+pub struct NodeImageStore {
     blobs: BlobDirectory,
-    keeper: IdentityKeeper,
-    managers: ManagerAddresses,
+    peers: Arc<dyn ImagePeers>,
+    /// Names this node in the errors that other nodes receive.
+    hostname: String,
     executor: Arc<dyn Executor>,
     /// The locks of [`Self::lock`] that are held or waited for, by their keys.
     locks: Arc<Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>>,
@@ -62,30 +69,23 @@ pub(crate) struct NodeImageStore {
 }
 
 /// Converts an error for the caller of an RPC, and names this node in it.
-fn node_error(error: io::Error) -> Status {
-    Status::failed_precondition(format!("on node {}, {error}", hostname()))
+fn node_error(hostname: &str, error: io::Error) -> Status {
+    Status::failed_precondition(format!("on node {hostname}, {error}"))
 }
 
 impl NodeImageStore {
-    /// Creates the store, and registers it with the agent as the loader of the cluster's images. The agent also
-    /// receives the idle program from the daemon's settings here.
-    pub(crate) fn attach(
-        environment: &MemberEnvironment,
-        record: &Record,
-        keeper: &IdentityKeeper,
-        agent: &muster_agent::Handle,
-    ) -> Self {
-        let store = Self {
-            blobs: BlobDirectory(environment.data_dir.agent().join("blobs")),
-            keeper: keeper.clone(),
-            managers: ManagerAddresses::of(agent, record),
-            executor: Arc::clone(&environment.executor),
+    /// Creates the store in the agent's directory. The agent loads images from it after [`Handle::provide`].
+    #[must_use]
+    pub fn new(agent: &Handle, peers: Arc<dyn ImagePeers>, hostname: String) -> Self {
+        Self {
+            blobs: BlobDirectory(agent.dir.join("blobs")),
+            peers,
+            hostname,
+            executor: Arc::clone(&agent.containers.executor),
             locks: Arc::default(),
             backed_up: Arc::default(),
             in_registry: Arc::default(),
-        };
-        agent.provide(Arc::new(store.clone()), environment.settings.idle_program);
-        store
+        }
     }
 
     /// Runs blocking work on the blob directory in another thread. The work starts at once, before the returned future
@@ -138,9 +138,9 @@ impl NodeImageStore {
     }
 
     fn client(&self, node: &v1::ImageHolder) -> io::Result<NodeImagesClient<Channel>> {
-        let peer = ExpectedPeer::Node(node.node_id.parse().map_err(io::Error::other)?);
-        let channel = self.keeper.channel(&node.address, peer);
-        channel.map(NodeImagesClient::new).map_err(io::Error::other)
+        let node_id: NodeId = node.node_id.parse().map_err(io::Error::other)?;
+        let channel = self.peers.channel(node_id, &node.address)?;
+        Ok(NodeImagesClient::new(channel))
     }
 
     /// Downloads a blob from one holder. With `verify`, the holder first checks its copy, and removes a damaged one.
@@ -184,7 +184,7 @@ impl NodeImageStore {
             match self.fetch(&digest, &mut sources).await {
                 Ok(size) => status.size_bytes += size,
                 Err(error) => {
-                    status.error = node_error(error).message().to_owned();
+                    status.error = node_error(&self.hostname, error).message().to_owned();
                     status.missing.push(digest);
                 }
             }
@@ -229,9 +229,9 @@ impl NodeImageStore {
 /// Returns the next chunk of a blob together with its file, or `None` at the end of the file.
 async fn read_chunk(
     mut file: tokio::fs::File,
-) -> Result<Option<(v1::BlobChunk, tokio::fs::File)>, Status> {
+) -> io::Result<Option<(v1::BlobChunk, tokio::fs::File)>> {
     let mut bytes = Vec::with_capacity(CHUNK_BYTES);
-    if file.read_buf(&mut bytes).await.map_err(node_error)? == 0 {
+    if file.read_buf(&mut bytes).await? == 0 {
         return Ok(None);
     }
     let chunk = v1::BlobChunk {
@@ -253,7 +253,7 @@ impl NodeImages for NodeImageStore {
         let first = chunks.message().await?.unwrap_or_default();
         self.receive(first.digest, first.bytes, chunks)
             .await
-            .map_err(node_error)?;
+            .map_err(|error| node_error(&self.hostname, error))?;
         Ok(Response::new(v1::BlobStatus::default()))
     }
 
@@ -270,8 +270,10 @@ impl NodeImages for NodeImageStore {
                 blobs.open(&digest)
             })
             .await
-            .map_err(node_error)?;
-        let chunks = stream::try_unfold(tokio::fs::File::from(file), read_chunk);
+            .map_err(|error| node_error(&self.hostname, error))?;
+        let hostname = self.hostname.clone();
+        let chunks = stream::try_unfold(tokio::fs::File::from(file), read_chunk)
+            .map_err(move |error| node_error(&hostname, error));
         Ok(Response::new(chunks.boxed()))
     }
 
@@ -286,7 +288,9 @@ impl NodeImages for NodeImageStore {
         } = request.into_inner();
         // The task goes on if the caller gives up. A large layer then still arrives, and a repeated push gets further.
         let task = tokio::spawn(self.clone().fetch_all(digests, sources));
-        let status = task.await.map_err(|error| node_error(error.into()))?;
+        let status = task
+            .await
+            .map_err(|error| node_error(&self.hostname, error.into()))?;
         Ok(Response::new(status))
     }
 
@@ -296,8 +300,11 @@ impl NodeImages for NodeImageStore {
     ) -> Result<Response<v1::BlobStatus>, Status> {
         let list = request.into_inner();
         let freed = self.on_disk(move |blobs| blobs.retain(&list.digests, &list.removed));
+        let freed_bytes = freed
+            .await
+            .map_err(|error| node_error(&self.hostname, error))?;
         Ok(Response::new(v1::BlobStatus {
-            freed_bytes: Some(freed.await.map_err(node_error)?),
+            freed_bytes: Some(freed_bytes),
             ..v1::BlobStatus::default()
         }))
     }

@@ -17,6 +17,7 @@ use super::{
     NodeImageStore,
     blobs::{BlobDirectory, chunks},
 };
+use crate::volumes::run_volume_job;
 
 /// Returns the digests of an image's layers and configurations, for all of its platforms.
 fn blob_digests(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
@@ -28,11 +29,7 @@ fn blob_digests(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
 
 impl NodeImageStore {
     /// Runs a job of the volume process that backs up or restores images.
-    pub(crate) async fn run_job(
-        &self,
-        mut job: v1::VolumeJob,
-        input: &[u8],
-    ) -> v1::VolumeJobStatus {
+    pub async fn run_job(&self, mut job: v1::VolumeJob, input: &[u8]) -> v1::VolumeJobStatus {
         job.blobs_path = self.blobs.0.to_string_lossy().into_owned();
         if job.action() == Action::RestoreImages {
             return match self.restore(job).await {
@@ -61,7 +58,7 @@ impl NodeImageStore {
                 fetch_error = Some(error);
             }
         }
-        let (mut status, _) = muster_agent::run_volume_job(job, input).await;
+        let (mut status, _) = run_volume_job(job, input).await;
         if status.error.is_empty() {
             let digests = job.images.iter().flat_map(blob_digests).cloned().collect();
             self.backed_up.locked().insert(url, digests);
@@ -103,7 +100,7 @@ impl NodeImageStore {
         let staging = self
             .on_disk(move |_| recreate_directory(&staging).map(|()| staging))
             .await?;
-        let (status, _) = muster_agent::run_volume_job(&job, &[]).await;
+        let (status, _) = run_volume_job(&job, &[]).await;
         self.on_disk(move |blobs| store_restored_blobs(&blobs, &staging, &job.images))
             .await?;
         Ok(status)

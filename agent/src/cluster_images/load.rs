@@ -12,14 +12,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_agent::{
-    ClusterImageLoader,
-    executor::{
-        ExecutorError, Result,
-        embedded::{ImageConfig, declarations},
-        images::Progress,
-    },
-};
 use muster_proto::{digest::digest_of, v1};
 use muster_types::{
     cluster_image::{CHUNK_BYTES, ImageVariant, engine_tag},
@@ -29,23 +21,23 @@ use muster_types::{
 use rand::seq::SliceRandom;
 
 use super::{BlobDirectory, NodeImageStore};
-use crate::transport::managers::Managers;
+use crate::{
+    executor::{
+        ExecutorError, Result,
+        embedded::{ImageConfig, declarations},
+        images::Progress,
+    },
+    provisions::ClusterImageLoader,
+};
 
 const CONFIG_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of lines in the file of [`remember_layers`].
 const CHAINS_MAX: usize = 4_096;
 
 impl NodeImageStore {
-    fn managers(&self) -> Managers {
-        Managers {
-            keeper: self.keeper.clone(),
-            addresses: self.managers.all(),
-        }
-    }
-
     /// Returns what an image of the cluster declares.
-    pub(crate) async fn declarations(&self, digest: &str) -> Option<v1::ImageDeclarations> {
-        let mut image = self.managers().find_image(digest).await.ok()?;
+    pub async fn declarations(&self, digest: &str) -> Option<v1::ImageDeclarations> {
+        let mut image = self.peers.find_image(digest).await.ok()?;
         let blob = ImageVariant::from(image.variants.pop()?).config;
         self.fetch(&blob, &mut image.holders).await.ok()?;
         let config = self
@@ -81,7 +73,7 @@ impl NodeImageStore {
 #[async_trait::async_trait]
 impl ClusterImageLoader for NodeImageStore {
     async fn has(&self, digest: &str) -> bool {
-        self.managers().find_image(digest).await.is_ok()
+        self.peers.find_image(digest).await.is_ok()
     }
 
     async fn load(&self, spec: &ContainerSpec, digest: &str, progress: Progress<'_>) -> Result<()> {
@@ -94,7 +86,7 @@ impl ClusterImageLoader for NodeImageStore {
         if store.held(spec).await?.is_some() {
             return Ok(());
         }
-        let image = self.managers().find_image(digest).await;
+        let image = self.peers.find_image(digest).await;
         let image = image.map_err(|error| fetch_error(spec, error))?;
         let mut holders = image.holders;
         // This spreads the downloads of many nodes over all holders.

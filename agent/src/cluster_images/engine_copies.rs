@@ -5,7 +5,6 @@
 
 use std::{fs::File, io};
 
-use muster_agent::executor::images::{ImageExport, ImageStore};
 use muster_archive::{LocalImage, as_blob};
 use muster_proto::v1;
 use muster_types::{
@@ -14,6 +13,7 @@ use muster_types::{
 use tonic::{Code, Status};
 
 use super::{BlobDirectory, NodeImageStore, blobs::chunks, node_error};
+use crate::executor::images::{ImageExport, ImageStore};
 
 /// Maximum number of images that are remembered as being in a registry.
 const REMEMBERED_IDS_MAX: usize = 4_096;
@@ -33,7 +33,7 @@ fn needs_no_copy() -> v1::EngineImageCopy {
 
 impl NodeImageStore {
     /// Requests, as the leader, that `node` copies an image from its engine. The error is a message for the user.
-    pub(crate) async fn request_copy(
+    pub async fn request_copy(
         &self,
         node: &v1::ImageHolder,
         image: v1::EngineImage,
@@ -91,7 +91,7 @@ impl NodeImageStore {
         let copy = self
             .export(store, spec, is_local_id)
             .await
-            .map_err(node_error)?;
+            .map_err(|error| node_error(&self.hostname, error))?;
         let mut in_registry = self.in_registry.locked();
         if copy.is_present && copy.variants.is_empty() && in_registry.len() < REMEMBERED_IDS_MAX {
             in_registry.insert(id);
