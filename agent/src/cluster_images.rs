@@ -19,7 +19,7 @@ use std::{
 };
 
 use futures_util::{
-    StreamExt, TryStreamExt,
+    Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use muster_proto::v1::{
@@ -112,31 +112,6 @@ impl NodeImageStore {
         lock.lock_owned().await
     }
 
-    /// Stores a blob that arrives as a stream of chunks.
-    ///
-    /// If the stream fails or stalls, the blob is incomplete and fails its verification. So every such failure is
-    /// reported as a damaged blob.
-    async fn receive(
-        &self,
-        digest: String,
-        first_chunk: Vec<u8>,
-        mut messages: Streaming<v1::BlobChunk>,
-    ) -> io::Result<()> {
-        let (sender, mut receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
-        let stored = self.on_disk(move |blobs| {
-            let later_chunks = iter::from_fn(|| receiver.blocking_recv());
-            blobs.store(&digest, iter::once(first_chunk).chain(later_chunks))
-        });
-        while let Ok(Ok(Some(message))) = timeout(RECEIVE_TIMEOUT, messages.message()).await {
-            if sender.send(message.bytes).await.is_err() {
-                // Writing has failed, and `stored` has the error.
-                break;
-            }
-        }
-        drop(sender);
-        stored.await
-    }
-
     fn client(&self, node: &v1::ImageHolder) -> io::Result<NodeImagesClient<Channel>> {
         let node_id: NodeId = node.node_id.parse().map_err(io::Error::other)?;
         let channel = self.peers.channel(node_id, &node.address)?;
@@ -157,7 +132,7 @@ impl NodeImageStore {
         };
         let response = timeout(RECEIVE_TIMEOUT, client.get_blob(request)).await?;
         let messages = response.map_err(io::Error::other)?.into_inner();
-        self.receive(digest.to_owned(), Vec::new(), messages).await
+        receive(self.blobs.clone(), digest.to_owned(), Vec::new(), messages).await
     }
 
     /// Returns the size of a blob on this node. Fails if the node does not have it.
@@ -226,6 +201,45 @@ impl NodeImageStore {
     }
 }
 
+/// Stores a blob that arrives as a stream of chunks.
+///
+/// Fails with `TimedOut` if the stream stalls before the blob is complete. A stream that ends early or fails leaves a
+/// blob that is cut off, which is `InvalidData`.
+async fn receive(
+    blobs: BlobDirectory,
+    digest: String,
+    first_chunk: Vec<u8>,
+    mut messages: impl Stream<Item = Result<v1::BlobChunk, Status>> + Unpin,
+) -> io::Result<()> {
+    let (sender, mut receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
+    let stored = tokio::task::spawn_blocking(move || {
+        let later_chunks = iter::from_fn(|| receiver.blocking_recv());
+        blobs.store(&digest, iter::once(first_chunk).chain(later_chunks))
+    });
+    let has_stalled = loop {
+        let message = match timeout(RECEIVE_TIMEOUT, messages.next()).await {
+            Ok(Some(Ok(message))) => message,
+            Ok(Some(Err(_)) | None) => break false,
+            Err(_elapsed) => break true,
+        };
+        if sender.send(message.bytes).await.is_err() {
+            // Writing has failed, and `stored` has the error.
+            break false;
+        }
+    };
+    drop(sender);
+    match stored.await? {
+        Err(error) if has_stalled && error.kind() == io::ErrorKind::InvalidData => {
+            let seconds = RECEIVE_TIMEOUT.as_secs();
+            let message = format!(
+                "the transfer of a layer stalled for {seconds} s; check the network and try again"
+            );
+            Err(io::Error::new(io::ErrorKind::TimedOut, message))
+        }
+        result => result,
+    }
+}
+
 /// Returns the next chunk of a blob together with its file, or `None` at the end of the file.
 async fn read_chunk(
     mut file: tokio::fs::File,
@@ -251,7 +265,7 @@ impl NodeImages for NodeImageStore {
     ) -> Result<Response<v1::BlobStatus>, Status> {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.unwrap_or_default();
-        self.receive(first.digest, first.bytes, chunks)
+        receive(self.blobs.clone(), first.digest, first.bytes, chunks)
             .await
             .map_err(|error| node_error(&self.hostname, error))?;
         Ok(Response::new(v1::BlobStatus::default()))
@@ -334,5 +348,25 @@ impl NodeImages for NodeImageStore {
             ids.push(id.unwrap_or_default());
         }
         Ok(Response::new(v1::ImageNames { names: ids }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_sender_is_not_reported_as_a_damaged_layer() {
+        let dir = tempfile::tempdir().unwrap();
+        let blobs = BlobDirectory(dir.path().to_owned());
+        let digest = format!("sha256:{}", "0".repeat(64));
+
+        let stalled = receive(blobs.clone(), digest.clone(), vec![1], stream::pending());
+        // The paused clock does not advance by itself while a blocking task runs.
+        let (stalled, ()) = tokio::join!(stalled, tokio::time::advance(RECEIVE_TIMEOUT * 2));
+        assert_eq!(stalled.unwrap_err().kind(), io::ErrorKind::TimedOut);
+
+        let damaged = receive(blobs, digest, vec![1], stream::empty()).await;
+        assert_eq!(damaged.unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }
