@@ -33,7 +33,8 @@ use crate::{
     store::{Record, kept::PersistedValue},
     task::{
         Context,
-        actor::{Actor, ActorOrigin, TaskOrder},
+        actor::{Actor, ActorOrigin},
+        order::TaskOrder,
     },
 };
 use intake::{CompletedWrite, DeliveryState, Intake};

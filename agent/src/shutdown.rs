@@ -29,7 +29,7 @@ use crate::{
     ingress::{self, traffic::PortTraffic},
     routes::IngressList,
     store::kept::PersistedValue,
-    task::{actor::TaskOrder, drain::DRAIN_MAX},
+    task::{drain::DRAIN_MAX, order::TaskOrder},
 };
 
 /// Maximum wait for successors on other nodes. They may have to pull an image and pass a health check.

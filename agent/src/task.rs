@@ -7,17 +7,19 @@
 pub(crate) mod actor;
 mod after_error;
 pub(crate) mod context;
+pub(crate) mod directory;
 pub(crate) mod drain;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod log_tail;
 mod machine;
 mod network_owners;
+pub(crate) mod order;
 mod outcome;
 mod status_reporter;
 mod steps;
 #[cfg(test)]
 mod tests;
 
-pub use self::context::ContainerCounts;
-pub(crate) use self::context::{ContainerDirectory, Context};
+pub use self::directory::ContainerCounts;
+pub(crate) use self::{context::Context, directory::ContainerDirectory};

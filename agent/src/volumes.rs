@@ -58,7 +58,7 @@ pub(crate) use self::{
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
     executor::{Executor, ExecutorError, Result, volumes::VolumeStore},
-    task::context::ContainerDirectory,
+    task::ContainerDirectory,
 };
 
 #[derive(Clone, Debug)]

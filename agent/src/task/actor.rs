@@ -21,6 +21,7 @@ use tracing::debug;
 use super::{
     context::Context,
     machine::{Phase, TaskGoal, TaskStep, next},
+    order::TaskOrder,
 };
 use crate::{
     executor::{ContainerId, ExecutorError},
@@ -31,33 +32,6 @@ use crate::{
         status_reporter::StatusReporter,
     },
 };
-
-/// The roster's order to an actor.
-#[derive(Clone, Debug)]
-pub(crate) struct TaskOrder {
-    pub(crate) assignment: Arc<Assignment>,
-    /// Number of lease outages when a manager requested the task. If there is another one, the
-    /// managers replace the task, so it must not run however long it waited for the disk. `None`
-    /// means that the lease was over at the time of the request, or that the task was read from
-    /// disk.
-    pub(crate) ordered_after: Option<u64>,
-    /// The managers do not know the task.
-    pub(crate) forget: bool,
-}
-
-impl TaskOrder {
-    pub(crate) fn is_stop(&self) -> bool {
-        self.wanted().is_stop()
-    }
-
-    fn wanted(&self) -> TaskGoal {
-        if self.forget {
-            TaskGoal::Forget
-        } else {
-            self.assignment.desired.into()
-        }
-    }
-}
 
 /// Starting point of an actor.
 #[derive(Debug)]

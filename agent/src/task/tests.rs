@@ -25,9 +25,10 @@ use tokio::{
 };
 
 use super::{
-    actor::{Actor, ActorOrigin, TaskOrder},
+    actor::{Actor, ActorOrigin},
     context::Context,
     fixture,
+    order::TaskOrder,
 };
 use crate::{
     clock::Clock,
