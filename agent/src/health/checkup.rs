@@ -163,7 +163,8 @@ impl HealthMonitor {
                     }
                 }
                 () = due(self.next) => {
-                    let (since, silence) = (self.last, self.last.elapsed());
+                    let since = self.last;
+                    let silence = since.elapsed();
                     let hangs = !self.running.is_empty() && silence >= HANGS_AFTER;
                     self.start();
                     if hangs {

@@ -192,7 +192,8 @@ mod tests {
             step_ms in 1u64..2_000,
             probe_ms in 0u64..20_000,
         ) {
-            let (check, probe) = (check(interval, retries, start), Duration::from_millis(probe_ms));
+            let check = check(interval, retries, start);
+            let probe = Duration::from_millis(probe_ms);
             let mut judge = HealthEvaluator::new(&check);
             let mut began = Duration::ZERO;
             while judge.record(ProbeReading::Fail, began, began + probe) != HealthState::Unhealthy {

@@ -145,7 +145,8 @@ mod tests {
                 (any::<u32>(), proptest::collection::vec(any::<u8>(), FRAME_MIN..100)), 0..8),
         ) {
             let bytes = stream(&frames);
-            let (mut rest, mut found) = (&bytes[..], Vec::new());
+            let mut rest = &bytes[..];
+            let mut found = Vec::new();
             while let Ok(ParsedFrame::Frame { network, frame, taken }) = next(rest) {
                 found.push((network, frame.bytes().to_vec()));
                 rest = &rest[taken..];

@@ -153,8 +153,8 @@ impl Actor {
                 ContainerEvent::Checked(kind, verdict) => {
                     match kind {
                         CheckKind::Ready => {
-                            (verdicts.is_ready, verdicts.why_unready) =
-                                (verdict.is_ok(), verdict.err())
+                            verdicts.is_ready = verdict.is_ok();
+                            verdicts.why_unready = verdict.err();
                         }
                         CheckKind::Primary => verdicts.is_primary = verdict.is_ok(),
                     }

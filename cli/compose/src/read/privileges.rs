@@ -29,9 +29,10 @@ pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privile
     };
     let devices = fields.list("devices", findings);
     let mut check = |key: &str, node: &Node, result: Result<(), ParseError>| {
-        let (Err(error), path) = (result, fields.path(key)) else {
+        let Err(error) = result else {
             return;
         };
+        let path = fields.path(key);
         let text = node.as_text().unwrap_or_default();
         if key == "ipc" && text == "none" {
             findings.unsupported(node.at, &path, unenforced("each container has /dev/shm"));
