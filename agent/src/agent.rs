@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use muster_types::route::table::SecretString;
 use tokio::{
     sync::{mpsc, watch},
@@ -225,8 +226,8 @@ impl RestoredState {
 }
 
 impl Agent {
-    pub async fn open(config: Config) -> Result<Self, OpenError> {
-        Self::open_with_clock(config, Arc::new(SystemClock)).await
+    pub fn open(config: Config) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(Self::open_with_clock(config, Arc::new(SystemClock)))
     }
 
     /// Opens the agent with the given clock, which sets the times in statuses. For tests.
@@ -385,7 +386,11 @@ impl Agent {
     }
 
     /// Runs until `shutdown`. Containers keep running.
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), RunError> {
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), RunError>> {
+        Box::pin(self.run_parts(shutdown))
+    }
+
+    async fn run_parts(self, shutdown: CancellationToken) -> Result<(), RunError> {
         let stop = shutdown.child_token();
         let mut parts = JoinSet::new();
         parts.spawn(self.ingress.run(stop.clone()));

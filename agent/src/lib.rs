@@ -3,6 +3,9 @@
 //!
 //! This crate deliberately contains nothing of the manager. The agent knows its assignments and
 //! nothing about services, plans or Raft.
+//!
+//! The large entry points return a `BoxFuture` from a function that is not generic. The code of a `pub async fn` is
+//! generated in each crate that polls it, so the daemon would compile most of the agent again.
 
 pub mod agent;
 pub mod clock;

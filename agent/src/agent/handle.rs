@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
+use futures_util::future::BoxFuture;
 use muster_network::DesiredView;
 use muster_types::{
     id::NodeId,
@@ -190,8 +191,8 @@ impl Handle {
     }
 
     /// Stops this node's tasks for the shutdown of its host. This agent starts no task afterwards.
-    pub async fn prepare_shutdown(&self) -> ShutdownResult {
-        self.shutdown.run().await
+    pub fn prepare_shutdown(&self) -> BoxFuture<'_, ShutdownResult> {
+        Box::pin(self.shutdown.run())
     }
 
     /// Stops and removes every container of this node and forgets every task. The agent then

@@ -10,6 +10,7 @@ use std::{
     path::Path,
 };
 
+use futures_util::future::BoxFuture;
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State};
 use muster_types::{cluster_image::digits, lock::MutexExt};
 
@@ -29,7 +30,19 @@ fn blob_digests(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
 
 impl NodeImageStore {
     /// Runs a job of the volume process that backs up or restores images.
-    pub async fn run_job(&self, mut job: v1::VolumeJob, input: &[u8]) -> v1::VolumeJobStatus {
+    pub fn run_job<'a>(
+        &'a self,
+        job: v1::VolumeJob,
+        input: &'a [u8],
+    ) -> BoxFuture<'a, v1::VolumeJobStatus> {
+        Box::pin(self.back_up_or_restore(job, input))
+    }
+
+    async fn back_up_or_restore(
+        &self,
+        mut job: v1::VolumeJob,
+        input: &[u8],
+    ) -> v1::VolumeJobStatus {
         job.blobs_path = self.blobs.0.to_string_lossy().into_owned();
         if job.action() == Action::RestoreImages {
             return match self.restore(job).await {

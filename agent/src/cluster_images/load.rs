@@ -12,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use futures_util::future::BoxFuture;
 use muster_proto::{digest::digest_of, v1};
 use muster_types::{
     cluster_image::{CHUNK_BYTES, ImageVariant, engine_tag},
@@ -36,7 +37,14 @@ const CHAINS_MAX: usize = 4_096;
 
 impl NodeImageStore {
     /// Returns what an image of the cluster declares.
-    pub async fn declarations(&self, digest: &str) -> Option<v1::ImageDeclarations> {
+    pub fn declarations<'a>(
+        &'a self,
+        digest: &'a str,
+    ) -> BoxFuture<'a, Option<v1::ImageDeclarations>> {
+        Box::pin(self.fetch_declarations(digest))
+    }
+
+    async fn fetch_declarations(&self, digest: &str) -> Option<v1::ImageDeclarations> {
         let mut image = self.peers.find_image(digest).await.ok()?;
         let blob = ImageVariant::from(image.variants.pop()?).config;
         self.fetch(&blob, &mut image.holders).await.ok()?;

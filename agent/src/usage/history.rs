@@ -8,6 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures_util::future::BoxFuture;
 use muster_proto::{
     usage::{self, UsageSeries, UsageValues, seconds, step_and_span},
     v1::{self, node_usage_server::NodeUsage},
@@ -96,7 +97,11 @@ impl UsageRecorder {
         }
     }
 
-    pub async fn run(&self) {
+    pub fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.record_forever())
+    }
+
+    async fn record_forever(&self) {
         let mut before = Counters::from([((None, String::new()), of(host::usage()))]);
         let mut read_at = Instant::now();
         loop {
