@@ -1,9 +1,9 @@
-//! The settings and results of backups, as the lists of volumes and stores show them.
+//! The settings and results of backups and verifications, as the lists of volumes, stores and operations show them.
 
 use std::collections::BTreeMap;
 
 use muster_core::{
-    state::{BackupSubject, State},
+    state::{BackupRecord, BackupSubject, State, VerifiedBackup, VolumeOperation},
     volumes::{
         backup_settings,
         operations::{backups, backups::Policies, default_backups, default_backups::DefaultBackup},
@@ -78,7 +78,7 @@ impl<'a> BackupStatuses<'a> {
                 .map(|policy| policy.store.clone())
                 .unwrap_or_default(),
             store,
-            verification: verification_record.map(super::verification::status),
+            verification: verification_record.map(verification_status),
             schedule: policy.map(schedule).unwrap_or_default(),
             keep: policy
                 .map(|policy| policy.keep.to_string())
@@ -104,4 +104,46 @@ fn schedule(policy: &BackupPolicy) -> String {
         None if policy.declines_default => NO_SCHEDULE.to_owned(),
         None => String::new(),
     }
+}
+
+fn verification_status(record: &BackupRecord) -> v1::Verification {
+    let latest = record
+        .success
+        .as_ref()
+        .and_then(|(_, store)| record.verified.get(store));
+    let VerifiedBackup {
+        id: backup_id,
+        duration,
+    } = latest.cloned().unwrap_or_default();
+    let cursor = record.cursor.as_ref();
+    v1::Verification {
+        schedule: cursor
+            .map(|cursor| cursor.schedule.to_string())
+            .unwrap_or_default(),
+        next_at: cursor.map(|cursor| cursor.next.millis()),
+        succeeded_at: record.success.as_ref().map(|(at, _)| at.millis()),
+        duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+        backup_id,
+        error: record
+            .failure
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        is_overdue: record.is_overdue,
+    }
+}
+
+/// Returns how long the operation took if it is the volume's last successful verification, and zero otherwise.
+pub(super) fn verification_duration_ms(state: &State, operation: &VolumeOperation) -> u64 {
+    let subjects = backups::subjects(&operation.spec);
+    let record = subjects
+        .first()
+        .and_then(|subject| state.operations().record(subject));
+    let matching_record = record.filter(|record| {
+        record
+            .success
+            .as_ref()
+            .is_some_and(|(at, _)| *at == operation.started_at)
+    });
+    matching_record.map_or(0, |record| verification_status(record).duration_ms)
 }

@@ -25,7 +25,10 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::{VolumesApi, check_exists, check_local, chosen_node, rejected, volume_name};
+use super::{
+    VolumesApi, backup_status::verification_duration_ms, check_exists, check_local, chosen_node,
+    rejected, volume_name,
+};
 use crate::{
     api::handling::request::{Repetition, RequestContext},
     leader::operations::jobs,
@@ -267,6 +270,6 @@ pub(super) fn show(
             .unwrap_or_default(),
         killed_tasks: operation.output.killed_tasks.clone(),
         is_direct: operation.output.is_direct,
-        verified_in_ms: super::verification::duration_ms(state, operation),
+        verified_in_ms: verification_duration_ms(state, operation),
     }
 }

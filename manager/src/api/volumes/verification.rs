@@ -1,9 +1,9 @@
-//! Begins a verification that a user requests, and converts the results of verifications for display. A verification
-//! restores the latest backup into a scratch volume and runs a task on it.
+//! Begins a verification that a user requests. A verification restores the latest backup into a scratch volume and
+//! runs a task on it.
 
 use muster_core::{
     rejection::OperationError,
-    state::{BackupRecord, BackupSubject, OperationSpec, State, VerifiedBackup, VolumeOperation},
+    state::{BackupSubject, OperationSpec},
     volumes::operations::{backups, verification, verification::VerificationRequest},
 };
 use muster_proto::v1;
@@ -57,46 +57,4 @@ impl VolumesApi {
         })
         .await
     }
-}
-
-pub(super) fn status(record: &BackupRecord) -> v1::Verification {
-    let latest = record
-        .success
-        .as_ref()
-        .and_then(|(_, store)| record.verified.get(store));
-    let VerifiedBackup {
-        id: backup_id,
-        duration,
-    } = latest.cloned().unwrap_or_default();
-    let cursor = record.cursor.as_ref();
-    v1::Verification {
-        schedule: cursor
-            .map(|cursor| cursor.schedule.to_string())
-            .unwrap_or_default(),
-        next_at: cursor.map(|cursor| cursor.next.millis()),
-        succeeded_at: record.success.as_ref().map(|(at, _)| at.millis()),
-        duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
-        backup_id,
-        error: record
-            .failure
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
-        is_overdue: record.is_overdue,
-    }
-}
-
-/// Returns how long the operation took if it is the volume's last successful verification, and zero otherwise.
-pub(super) fn duration_ms(state: &State, operation: &VolumeOperation) -> u64 {
-    let subjects = backups::subjects(&operation.spec);
-    let record = subjects
-        .first()
-        .and_then(|subject| state.operations().record(subject));
-    let matching_record = record.filter(|record| {
-        record
-            .success
-            .as_ref()
-            .is_some_and(|(at, _)| *at == operation.started_at)
-    });
-    matching_record.map_or(0, |record| status(record).duration_ms)
 }
