@@ -29,7 +29,7 @@ use crate::{
 /// one lease, and so before managers like it could replace any task.
 const ROUND: Duration = Duration::from_secs(1);
 /// Maximum wait for a response. The message may have arrived even without one.
-const WORD_MAX: Duration = Duration::from_secs(1);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum nodes contacted at once.
 const AT_ONCE: usize = 64;
 
@@ -55,28 +55,29 @@ impl Discovery {
 
     async fn go_round(&self) {
         loop {
-            let (absent, word) = if self.replica.leading().is_some() {
+            let (absent, addresses) = if self.replica.leading().is_some() {
                 self.absent()
             } else {
                 Default::default()
             };
             self.members
                 .keep_connections(absent.iter().map(|absent| absent.peer.node_id));
-            tell(absent, |absent| self.call(absent, &word)).await;
+            notify_all(absent, |absent| self.call(absent, &addresses)).await;
             sleep(ROUND).await;
         }
     }
 
-    async fn call(&self, absent: AbsentNode, word: &v1::TellRequest) {
+    async fn call(&self, absent: AbsentNode, addresses: &v1::TellRequest) {
         let AbsentNode { peer, may_lead } = absent;
-        let is_none_of_now = async {
+        let announcement = async {
             if may_lead {
-                self.members.tell(peer.clone()).await;
+                self.members.announce_incarnation(peer.clone()).await;
             }
         };
         tokio::join!(
-            is_none_of_now,
-            self.members.send_manager_addresses(&peer, word.clone())
+            announcement,
+            self.members
+                .send_manager_addresses(&peer, addresses.clone())
         );
     }
 
@@ -103,8 +104,10 @@ impl Discovery {
     }
 }
 
-async fn tell<T, F: Future<Output = ()>>(absent: Vec<T>, word: impl Fn(T) -> F) {
-    let sending = absent.into_iter().map(|one| timeout(WORD_MAX, word(one)));
+async fn notify_all<T, F: Future<Output = ()>>(absent: Vec<T>, notify: impl Fn(T) -> F) {
+    let sending = absent
+        .into_iter()
+        .map(|node| timeout(NOTIFY_TIMEOUT, notify(node)));
     stream::iter(sending)
         .buffer_unordered(AT_ONCE)
         .for_each(async |_| {})
@@ -128,14 +131,14 @@ mod tests {
             address: String::new(),
         };
         let begun = Instant::now();
-        let word = |peer: Peer| {
+        let notify = |peer: Peer| {
             if peer.node_id.bits() == 100 {
                 Either::Left(ready(()))
             } else {
                 Either::Right(pending())
             }
         };
-        tell((1..=100).map(peer).collect(), word).await;
+        notify_all((1..=100).map(peer).collect(), notify).await;
         assert!(begun.elapsed() + ROUND <= ClusterSpec::default().lease);
     }
 }

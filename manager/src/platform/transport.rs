@@ -90,10 +90,10 @@ pub trait Transport: Debug + Send + Sync + 'static {
 
     /// Sends the managers' addresses to a node, which may be a worker. The default implementation
     /// suits environments with managers only, and sends nothing.
-    fn tell<'a>(
+    fn send_manager_addresses<'a>(
         &'a self,
         peer: &'a Peer,
-        _word: v1::TellRequest,
+        _addresses: v1::TellRequest,
     ) -> BoxFuture<'a, Result<(), TransportError>> {
         Box::pin(ready(Err(TransportError::Unreachable(format!(
             "no connection to {peer}"

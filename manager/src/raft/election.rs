@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Timeout after an election without a winner. Long enough to write votes to a slow disk.
-const AGAIN: Range<Duration> = Duration::from_millis(200)..Duration::from_millis(700);
+const RETRY_TIMEOUT: Range<Duration> = Duration::from_millis(200)..Duration::from_millis(700);
 const _: () = assert!(LEASE.as_millis() < ElectionTimeout::DEFAULT.duration().as_millis());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) fn stretch(nodes: usize) -> u32 {
     }
 }
 
-fn part(now: &Metrics) -> ElectionRole {
+fn election_role(now: &Metrics) -> ElectionRole {
     let group = now.membership_config.membership();
     let voter = group.voter_ids().any(|id| id == now.id);
     match (voter, now.state) {
@@ -86,11 +86,11 @@ impl Service {
         let mut since = Instant::now();
         let mut has_stood = false;
         loop {
-            let now = part(&metrics.borrow_and_update());
-            match now {
+            let role = election_role(&metrics.borrow_and_update());
+            match role {
                 ElectionRole::None => {
                     metrics
-                        .wait_for(|now| part(now) != ElectionRole::None)
+                        .wait_for(|now| election_role(now) != ElectionRole::None)
                         .await
                         .ok()?;
                     since = Instant::now();
@@ -99,7 +99,7 @@ impl Service {
                 ElectionRole::Alone => {
                     self.raft.trigger().elect().await.ok()?;
                     metrics
-                        .wait_for(|now| part(now) != ElectionRole::Alone)
+                        .wait_for(|now| election_role(now) != ElectionRole::Alone)
                         .await
                         .ok()?;
                 }
@@ -118,7 +118,7 @@ impl Service {
                         since = Instant::now();
                     } else if self.is_silent(since)
                         && has_waited
-                        && part(&metrics.borrow_and_update()) == ElectionRole::Voter
+                        && election_role(&metrics.borrow_and_update()) == ElectionRole::Voter
                     {
                         self.stand(since).await?;
                         since = Instant::now();
@@ -133,7 +133,7 @@ impl Service {
     fn range(&self, has_stood: bool) -> Range<Duration> {
         let range = |slowdown: &Slowdown| {
             if has_stood {
-                slowdown.stretch(AGAIN.start)..slowdown.stretch(AGAIN.end)
+                slowdown.stretch(RETRY_TIMEOUT.start)..slowdown.stretch(RETRY_TIMEOUT.end)
             } else {
                 election_range(self.timeout, slowdown)
             }

@@ -235,14 +235,14 @@ impl Transport for Grpc {
         Box::pin(self.send_snapshot(target, offer, chunks))
     }
 
-    fn tell<'a>(
+    fn send_manager_addresses<'a>(
         &'a self,
         peer: &'a Peer,
-        word: v1::TellRequest,
+        addresses: v1::TellRequest,
     ) -> BoxFuture<'a, Result<(), TransportError>> {
         let mut client = WhereaboutsClient::new(self.link(peer, SizeClass::Short).channel);
         Box::pin(async move {
-            let result = client.tell(word).await;
+            let result = client.tell(addresses).await;
             result
                 .map(|_response| ())
                 .map_err(|status| rejected(&status))

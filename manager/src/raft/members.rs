@@ -410,14 +410,19 @@ impl Members {
         self.network.transport.keep(&nodes);
     }
 
-    /// See [`Network::tell`].
-    pub(crate) async fn tell(&self, peer: Peer) {
-        self.network.tell(peer).await;
+    /// See [`Network::announce_incarnation`].
+    pub(crate) async fn announce_incarnation(&self, peer: Peer) {
+        self.network.announce_incarnation(peer).await;
     }
 
     /// Sends a node the addresses of the managers.
-    pub(crate) async fn send_manager_addresses(&self, peer: &Peer, word: v1::TellRequest) {
-        if let Err(why) = self.network.transport.tell(peer, word).await {
+    pub(crate) async fn send_manager_addresses(&self, peer: &Peer, addresses: v1::TellRequest) {
+        if let Err(why) = self
+            .network
+            .transport
+            .send_manager_addresses(peer, addresses)
+            .await
+        {
             tracing::trace!(%peer, %why, "could not send the managers' addresses to a node");
         }
     }

@@ -325,7 +325,7 @@ impl Network {
     /// Sends the cluster's incarnation to a node that is not a member. A manager of an
     /// earlier incarnation stops. Any other node does not know this call. The response is ignored,
     /// because it may come from a worker, and a worker cannot dismiss a manager.
-    pub(crate) async fn tell(&self, peer: Peer) {
+    pub(crate) async fn announce_incarnation(&self, peer: Peer) {
         let vote_request = RaftVoteRequest {
             vote: Vote::default(),
             last_log_id: None,

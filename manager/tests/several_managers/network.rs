@@ -206,14 +206,14 @@ impl Transport for FilteredTransport {
         }
     }
 
-    fn tell<'a>(
+    fn send_manager_addresses<'a>(
         &'a self,
         peer: &'a Peer,
-        word: v1::TellRequest,
+        addresses: v1::TellRequest,
     ) -> BoxFuture<'a, Result<(), TransportError>> {
         match self.is_rejected() {
             Some(why) => Box::pin(async { Err(why) }),
-            None => self.short.tell(peer, word),
+            None => self.short.send_manager_addresses(peer, addresses),
         }
     }
 }

@@ -101,16 +101,12 @@ impl Service<http::Request<Body>> for Router {
     }
 }
 
-#[tonic::async_trait]
-impl Whereabouts for WhereaboutsService {
-    async fn tell(
-        &self,
-        request: Request<v1::TellRequest>,
-    ) -> Result<Response<v1::TellResponse>, Status> {
+impl WhereaboutsService {
+    fn update_manager_addresses(&self, request: v1::TellRequest) -> Result<(), Status> {
         let v1::TellRequest {
             managers,
             incarnation,
-        } = request.into_inner();
+        } = request;
         if managers.len() > MANAGERS_MAX
             || managers
                 .iter()
@@ -120,9 +116,20 @@ impl Whereabouts for WhereaboutsService {
                 "a call names at most {MANAGERS_MAX} managers, with at most {ADDRESS_BYTES_MAX} bytes each"
             )));
         }
-        match self.agent.called(incarnation, managers) {
-            Ok(()) => Ok(Response::new(v1::TellResponse {})),
-            Err(why) => Err(Status::failed_precondition(why.to_string())),
-        }
+        self.agent
+            .called(incarnation, managers)
+            .map_err(|why| Status::failed_precondition(why.to_string()))
+    }
+}
+
+#[tonic::async_trait]
+impl Whereabouts for WhereaboutsService {
+    // tonic derives this name from the name of the RPC, which released managers call.
+    async fn tell(
+        &self,
+        request: Request<v1::TellRequest>,
+    ) -> Result<Response<v1::TellResponse>, Status> {
+        self.update_manager_addresses(request.into_inner())?;
+        Ok(Response::new(v1::TellResponse {}))
     }
 }

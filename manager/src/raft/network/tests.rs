@@ -245,7 +245,7 @@ async fn no_node_that_is_notified_of_the_incarnation_dismisses_this_manager() {
         },
     ] {
         let (network, _dir) = network(Arc::new(RejectingTransport(rejection)));
-        network.tell(peer()).await;
+        network.announce_incarnation(peer()).await;
         assert_eq!(*network.peers.dismissed().borrow(), None, "{rejection}");
     }
 }
