@@ -4,8 +4,10 @@
 
 use std::string::FromUtf8Error;
 
+use muster_ca::{Authority, CaError, CertifiedRole, ClusterKey, SealError, unlock};
 use muster_core::{cluster::recovery, command::InitialTrust, formats::LOG_FORMAT, state::State};
 use muster_proto::unlock_key::UnlockKey;
+use muster_raft::platform::Random;
 use muster_types::{
     cluster::ClusterSpec,
     id::{ClusterId, NodeId, TokenId},
@@ -13,11 +15,6 @@ use muster_types::{
     time::Timestamp,
     trust::{CertificateAuthority, NodeCertificate, Root, Token},
     version::RaftId,
-};
-
-use crate::{
-    ca::{self, Authority, CaError, CertifiedRole, ClusterKey, SealError, unlock},
-    platform::Random,
 };
 
 /// Raft id that `apply` gives to the first manager of a cluster.
@@ -76,7 +73,7 @@ pub fn begin(
     )?;
     let sealed = seal(&authority, key)?;
     let certificate = NodeCertificate {
-        key: ca::digest_of(public_key_der),
+        key: muster_ca::digest_of(public_key_der),
         root: sealed.root.digest,
         role: Role::Manager,
         expires_at: now + validity,
@@ -136,7 +133,7 @@ pub fn take_over(
         unseal(authority, key)?.sign(node, part, public_key_der, now, validity)?;
     let certificate_pem = authority.chain(&certificate_pem);
     let certificate = NodeCertificate {
-        key: ca::digest_of(public_key_der),
+        key: muster_ca::digest_of(public_key_der),
         root,
         role: Role::Manager,
         expires_at: now + validity,
@@ -162,7 +159,7 @@ pub(crate) fn seal(
 ) -> Result<CertificateAuthority, BootstrapError> {
     let certificate_pem = authority.cert_pem().to_owned();
     let root = Root {
-        digest: ca::digest(&certificate_pem)?,
+        digest: muster_ca::digest(&certificate_pem)?,
         certificate_pem,
     };
     let sealed_key = key.seal(authority.key_pem().as_bytes(), CA_KEY)?;

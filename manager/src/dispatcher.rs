@@ -25,10 +25,12 @@ pub(crate) mod volume_requests;
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::Stream;
+use muster_ca::ClusterKey;
 use muster_proto::v1::{
     self, agent_message,
     dispatcher_server::{self, DispatcherServer},
 };
+use muster_raft::{consensus::leadership::QuorumContact, platform::clock::Clock, replica::Replica};
 use muster_types::assignment::{AGENT_MESSAGE_BYTES_MAX, MANAGER_MESSAGE_BYTES_MAX};
 use tokio::{
     sync::mpsc,
@@ -38,15 +40,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::{reports::ReportBatcher, sessions::Sessions};
-use crate::{
-    ca::{self, ClusterKey},
-    leases::Leases,
-    platform::clock::Clock,
-    raft::leadership::QuorumContact,
-    replica::Replica,
-    status,
-    streams::Streams,
-};
+use crate::{leases::Leases, status, streams::Streams};
 
 /// Maximum time from the call to the agent's first message. A silent call is held no longer than
 /// this.
@@ -87,7 +81,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<Streaming<v1::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let peer = ca::peer(&request)?;
+        let peer = muster_ca::peer(&request)?;
         let mut inbound = request.into_inner();
         let hello = first_message(&mut inbound).await?;
         // Fails unless this manager leads. After it, a node that was just admitted is known here.
@@ -125,7 +119,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<v1::FetchFileRequest>,
     ) -> Result<Response<v1::FetchFileResponse>, Status> {
-        let node = ca::peer(&request)?.node_id;
+        let node = muster_ca::peer(&request)?.node_id;
         files::fetch(self, node, request.into_inner()).map(Response::new)
     }
 
@@ -133,7 +127,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<v1::FetchLoginRequest>,
     ) -> Result<Response<v1::FetchLoginResponse>, Status> {
-        let node = ca::peer(&request)?.node_id;
+        let node = muster_ca::peer(&request)?.node_id;
         registry_credentials::fetch(self, node, request.get_ref()).map(Response::new)
     }
 
@@ -141,7 +135,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<v1::FetchCleanupRequest>,
     ) -> Result<Response<v1::FetchCleanupResponse>, Status> {
-        let node = ca::peer(&request)?.node_id;
+        let node = muster_ca::peer(&request)?.node_id;
         let fetched = cleanup::fetch(self, node, request.into_inner());
         fetched.await.map(Response::new)
     }

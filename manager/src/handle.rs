@@ -6,12 +6,24 @@ mod leaderless;
 pub(crate) mod managers;
 
 use std::{
+    convert::Infallible,
     path::PathBuf,
     sync::{Arc, Mutex},
 };
 
+use futures_util::future::BoxFuture;
+use muster_ca::{ClusterKey, SealError, registry_credentials, unlock};
 use muster_core::state::State;
 use muster_proto::{unlock_key::UnlockKey, v1::dispatcher_server::DispatcherServer};
+use muster_raft::{
+    consensus::{
+        inbox::Inbox, leadership::QuorumContact, members::Members, peer_authorization::Dismissal,
+    },
+    events::History,
+    group::{HandOverError, Succession},
+    platform::{Platform, connect::Connect},
+    replica::{DEADLINE, ProposeError, Replica},
+};
 use muster_types::{
     election_timeout::ElectionTimeout,
     id::{ClusterId, NodeId},
@@ -27,23 +39,16 @@ use tokio::{
 use tonic::Status;
 
 use crate::{
-    ca::{ClusterKey, SealError, registry_credentials, unlock},
     dispatcher::{
         Dispatcher,
         reports::ReportBatcher,
         route_table::RouteTables,
         sessions::{ClosedPorts, Sessions},
     },
-    events::History,
     leases::Leases,
     membership::{attempts::Attempts, leaderless::LastCheck},
     node_copies::NodeCopies,
-    platform::{Platform, connect::Connect, preflight::Preflight},
-    raft::{
-        inbox::Inbox, leadership::QuorumContact, members::Members, peer_authorization::Dismissal,
-    },
-    raft_group::{HandOverError, Succession},
-    replica::{DEADLINE, ProposeError, Replica},
+    preflight::Preflight,
     status,
     streams::Streams,
 };
@@ -84,7 +89,7 @@ pub struct Handle {
     pub(crate) attempts: Attempts,
     pub(crate) last_check: LastCheck,
     pub(crate) history: History,
-    pub(crate) audit: crate::storage::audit::AuditLog,
+    pub(crate) audit: muster_raft::storage::audit::AuditLog,
     pub(crate) access: Arc<access::AccessMemory>,
     /// Wakes the loop that carries out deployments.
     pub(crate) deployments: Arc<tokio::sync::Notify>,
@@ -101,11 +106,13 @@ pub struct Handle {
 
 impl Handle {
     /// Copies the usage and the last log lines of the other nodes.
-    pub async fn copy_nodes(self, connect: Arc<dyn Connect>) -> std::convert::Infallible {
-        let connect = self.platform.slowdown.adapt(connect);
-        self.node_copies
-            .keep(&self.replica, self.config.node_id, connect)
-            .await
+    pub fn copy_nodes(self, connect: Arc<dyn Connect>) -> BoxFuture<'static, Infallible> {
+        Box::pin(async move {
+            let connect = self.platform.slowdown.adapt(connect);
+            self.node_copies
+                .keep(&self.replica, self.config.node_id, connect)
+                .await
+        })
     }
 
     /// Returns a copy of the state that has every change acknowledged before the call.
@@ -179,8 +186,8 @@ impl Handle {
 
     /// Transfers leadership to another manager, and returns once that manager leads. Call this
     /// before this manager stops, while the others still reach it.
-    pub async fn hand_over(&self) -> Result<(), HandOverError> {
-        self.succession.hand_over().await
+    pub fn hand_over(&self) -> BoxFuture<'_, Result<(), HandOverError>> {
+        Box::pin(self.succession.hand_over())
     }
 
     /// Returns the cluster's credentials for the registry of an image.

@@ -35,12 +35,17 @@ use muster_core::{
     services::memory,
     state::{CommandOutcome, State},
 };
+use muster_raft::{
+    changes::ChangeScope,
+    consensus::leadership::Leadership,
+    platform::{Random, clock::Clock},
+    replica::{ProposeError, Replica},
+};
 use muster_types::{id::NodeId, time::Timestamp, version::Term};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    changes::ChangeScope,
     leader::{
         agenda::Agenda,
         backoff::Backoff,
@@ -48,9 +53,6 @@ use crate::{
         planning::{ExecutionResult, PlanBasis, PlanJob},
     },
     leases::{self, Leases},
-    platform::{Random, clock::Clock},
-    raft::leadership::Leadership,
-    replica::{ProposeError, Replica},
 };
 
 /// Maximum sleep before the clock is read again, because the clock may have been set.

@@ -16,6 +16,7 @@ use muster_core::{
     cluster::{lease_timing, lease_timing::LeaseTiming, liveness::Liveness},
     state::State,
 };
+use muster_raft::platform::{Slowdown, clock::Clock};
 use muster_types::{
     id::NodeId, lock::MutexExt, node::NodeState, observation::NodeObservation, time::Timestamp,
 };
@@ -25,10 +26,7 @@ use tokio::{
 };
 
 pub(crate) use crate::leases::ledger::TICK;
-use crate::{
-    leases::ledger::{ClockReading, Ledger},
-    platform::{Slowdown, clock::Clock},
-};
+use crate::leases::ledger::{ClockReading, Ledger};
 
 #[derive(Clone, Debug)]
 pub struct Leases(Arc<Inner>);

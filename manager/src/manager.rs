@@ -4,21 +4,17 @@
 //! Opening starts the tasks. `run` owns them and waits for them. A manager that cannot write, or
 //! that meets an entry that it does not understand, stops by itself and reports the reason.
 
-mod host;
 mod open;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use muster_raft::{consensus::peer_authorization::Dismissal, replication::Replication};
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 pub use self::open::OpenError;
-use crate::{
-    ca::bootstrap::Bootstrap,
-    failure::Failure,
-    handle::Handle,
-    raft::{Metrics, Raft, peer_authorization::Dismissal},
-};
+use crate::{bootstrap::Bootstrap, handle::Handle};
 
 /// Starting point of a manager.
 #[derive(Clone, Debug)]
@@ -44,10 +40,9 @@ pub enum RunError {
 
 pub struct Manager {
     handle: Handle,
-    raft: Raft,
+    replication: Replication,
     tasks: JoinSet<()>,
     stop: CancellationToken,
-    failure: Failure,
     dismissed: watch::Receiver<Option<Dismissal>>,
 }
 
@@ -66,8 +61,12 @@ impl Manager {
     }
 
     /// Returns after a clean stop, or with the reason why this manager cannot continue.
-    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), RunError> {
-        let metrics = self.raft.metrics();
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), RunError>> {
+        Box::pin(self.supervise(shutdown))
+    }
+
+    async fn supervise(mut self, shutdown: CancellationToken) -> Result<(), RunError> {
+        let raft_exited = self.replication.exited();
         let failed = tokio::select! {
             () = shutdown.cancelled() => None,
             why = dismissal(&mut self.dismissed) => {
@@ -78,9 +77,9 @@ impl Manager {
             Some(exited) = self.tasks.join_next() => {
                 Some(exited.err().map_or_else(|| "one of its tasks has exited".to_owned(), |why| why.to_string()))
             }
-            why = raft_exited(metrics) => Some(why),
+            why = raft_exited => Some(why),
         };
-        let failure = self.failure.clone();
+        let failure = self.replication.failure.clone();
         self.close().await;
         match (failed, failure.get()) {
             (None, None) => Ok(()),
@@ -95,12 +94,7 @@ impl Manager {
         self.handle.streams.close().await;
         self.stop.cancel();
         while self.tasks.join_next().await.is_some() {}
-        if let Err(why) = self.raft.shutdown().await {
-            tracing::error!(error = %why, "the Raft task failed");
-        }
-        self.handle.inbox.installing.close().await;
-        self.handle.history.close().await;
-        self.handle.audit.sync().await;
+        self.replication.close().await;
     }
 }
 
@@ -113,21 +107,6 @@ async fn dismissal(dismissed: &mut watch::Receiver<Option<Dismissal>>) -> Dismis
     match why {
         Some(why) => why,
         None => std::future::pending().await,
-    }
-}
-
-/// Waits until Raft has stopped by itself, and returns the reason.
-async fn raft_exited(mut metrics: watch::Receiver<Metrics>) -> String {
-    match metrics
-        .wait_for(|now| now.running_state.is_err())
-        .await
-        .as_deref()
-    {
-        Ok(Metrics {
-            running_state: Err(fatal),
-            ..
-        }) => fatal.to_string(),
-        Ok(_) | Err(_) => "its Raft task has exited".to_owned(),
     }
 }
 

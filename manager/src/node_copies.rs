@@ -14,20 +14,19 @@ use muster_proto::{
     usage::{self, COPIED_LINES_MAX, COPIED_SERIES_MAX, UsageSeries},
     v1::{self, node_usage_client::NodeUsageClient, recent_request::KnownLog},
 };
-use muster_types::{
-    id::{NodeId, ServiceId, TaskId},
-    lock::MutexExt,
-};
-use tokio::time::{sleep, timeout};
-use tonic::Code;
-
-use crate::{
+use muster_raft::{
     platform::{
         Peer,
         connect::{self, Connect, SHORT_PING_MAX},
     },
     replica::Replica,
 };
+use muster_types::{
+    id::{NodeId, ServiceId, TaskId},
+    lock::MutexExt,
+};
+use tokio::time::{sleep, timeout};
+use tonic::Code;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum interval while a node rejects the call. The node logs each rejection.

@@ -1,6 +1,7 @@
 //! The one place where errors become gRPC statuses. The message is for the user: one sentence about
 //! what happened and one about what to do, written where the error is defined.
 
+use muster_ca::CaError;
 use muster_core::{rejection::Rejection, state::CommandOutcome};
 use muster_proto::{
     metadata::{
@@ -9,14 +10,13 @@ use muster_proto::{
     },
     rejection::RejectionReason,
 };
+use muster_raft::{consensus::leadership::Leadership, replica::ProposeError};
 use muster_types::version::Version;
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
-    ca::{CaError, bootstrap::BootstrapError},
+    bootstrap::BootstrapError,
     membership::{leaderless::LeaderlessReport, quorum::QuorumLost},
-    raft::leadership::Leadership,
-    replica::ProposeError,
 };
 
 /// Returns the new version of the object that the command changed.

@@ -4,15 +4,16 @@
 use std::{collections::BTreeSet, future::Future, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use muster_ca::ClusterKey;
 use muster_core::{
     command::Command,
     rejection::Rejection,
     state::{CommandOutcome, State},
 };
 use muster_manager::{
-    Bootstrap, Config, Handle, Manager, OpenError, Platform, Start, ca::ClusterKey,
-    platform::preflight::Preflight, raft::alone::SingleNodeTransport,
+    Bootstrap, Config, Handle, Manager, OpenError, Platform, Start, preflight::Preflight,
 };
+use muster_raft::consensus::alone::SingleNodeTransport;
 use muster_types::migrate::SettingsLevel;
 use muster_types::{
     as_written::AsWritten,

@@ -46,7 +46,7 @@ const BANNED_IN_CORE: &[&str] = &[
 ];
 
 /// Text that is banned from the manager, and the alternative. Managers access the outside world
-/// through `manager/src/platform.rs`.
+/// through `manager/raft/src/platform.rs`.
 const BANNED_IN_MANAGER: &[(&str, &str)] = &[
     ("SystemTime", "the clock of `Platform`"),
     ("WallClock", "the clock of `Platform`"),
@@ -69,38 +69,42 @@ const BANNED_IN_MANAGER: &[(&str, &str)] = &[
 /// only get shorter.
 const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
     (
-        "manager/src/platform/clock.rs",
+        "manager/raft/src/platform/clock.rs",
         &["SystemTime", "WallClock"],
         "the host's clock itself",
     ),
     (
-        "manager/src/manager/host.rs",
+        "manager/raft/src/host.rs",
         &["WallClock"],
         "puts the host's together",
     ),
     (
-        "manager/src/platform/random.rs",
+        "manager/raft/src/platform/random.rs",
         &["use rand::", "rand::rng"],
         "the host's chance itself",
     ),
     (
-        "manager/src/platform/network.rs",
+        "manager/raft/src/platform/network.rs",
         &["TcpStream"],
         "the host's network itself",
     ),
-    ("manager/src/storage", &["fs::"], "the host's disk itself"),
     (
-        "manager/src/membership/recovery.rs",
+        "manager/raft/src/storage",
+        &["fs::"],
+        "the host's disk itself",
+    ),
+    (
+        "manager/raft/src/recovery.rs",
         &["fs::"],
         "changes a directory that no manager is open on",
     ),
     (
-        "manager/src/ca/authority.rs",
+        "manager/ca/src/authority.rs",
         &["SystemRandom"],
         "serial numbers, which nobody may foresee",
     ),
     (
-        "manager/src/ca/cluster_key.rs",
+        "manager/ca/src/cluster_key.rs",
         &["SystemRandom"],
         "keys and nonces: secret",
     ),
@@ -110,7 +114,7 @@ const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
         "nonces of signatures: secret",
     ),
     (
-        "manager/src/ca/dial.rs",
+        "manager/ca/src/dial.rs",
         &["TcpStream"],
         "the daemon's connections, which it hands in as `Connect`",
     ),
@@ -144,9 +148,17 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
             "openraft",
         ],
     ),
+    ("manager/ca", &["muster-raft", "muster-manager", "openraft"]),
+    ("manager/raft", &["muster-manager", "muster-agent"]),
     (
         "manager",
-        &["muster-agent", "muster-cli", "muster-daemon", "bollard"],
+        &[
+            "muster-agent",
+            "muster-cli",
+            "muster-daemon",
+            "bollard",
+            "openraft",
+        ],
     ),
     (
         "agent",
@@ -154,6 +166,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
             "muster-compose",
             "muster-core",
             "muster-manager",
+            "muster-raft",
             "muster-cli",
             "muster-daemon",
             "openraft",
@@ -173,6 +186,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "muster-core",
             "muster-manager",
+            "muster-raft",
             "muster-agent",
             "muster-daemon",
             "bollard",
@@ -209,17 +223,8 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
 
 /// The modules of `manager/src`. Outside of its tests, each may only use those before it.
 const MANAGER_LAYERS: &[&str] = &[
-    "failure",
-    "changes",
-    "names",
-    "platform",
-    "ca",
-    "raft_types",
-    "storage",
-    "events",
-    "raft",
-    "replica",
-    "raft_group",
+    "preflight",
+    "bootstrap",
     "membership",
     "status",
     "streams",
@@ -231,6 +236,23 @@ const MANAGER_LAYERS: &[&str] = &[
     "notifier",
     "api",
     "manager",
+];
+
+/// The same for `manager/raft/src`.
+const RAFT_LAYERS: &[&str] = &[
+    "failure",
+    "changes",
+    "names",
+    "platform",
+    "raft_types",
+    "storage",
+    "host",
+    "events",
+    "consensus",
+    "replica",
+    "group",
+    "recovery",
+    "replication",
 ];
 
 /// The same for `manager/core/src`. A module with a line of its own is no part of the layer of its parent.
@@ -396,6 +418,13 @@ fn is_test(path: &str) -> bool {
         || path.ends_with("/tests.rs")
 }
 
+/// Returns whether the file is part of a manager's shell, which a simulation runs.
+fn is_manager(path: &str) -> bool {
+    ["manager/src/", "manager/raft/src/", "manager/ca/src/"]
+        .iter()
+        .any(|sources| path.starts_with(sources))
+}
+
 fn verdict(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
@@ -519,7 +548,7 @@ fn the_manager_reaches_the_outside_world_only_through_its_traits() {
         .collect();
     for (path, text) in files(".rs")
         .into_iter()
-        .filter(|(path, _)| path.starts_with("manager/src/") && !is_test(path))
+        .filter(|(path, _)| is_manager(path) && !is_test(path))
     {
         for (number, line) in product(&text)
             .iter()
@@ -724,6 +753,7 @@ fn a_layer_may_only_use_itself_and_those_below() {
 fn the_modules_of_core_manager_daemon_and_commands_depend_one_way() {
     let crates = [
         ("manager/core/src/", CORE_LAYERS),
+        ("manager/raft/src/", RAFT_LAYERS),
         ("manager/src/", MANAGER_LAYERS),
         ("cli/daemon/src/", DAEMON_LAYERS),
         ("cli/commands/src/", CLI_LAYERS),

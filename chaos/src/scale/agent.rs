@@ -12,10 +12,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use muster_manager::{
-    ca::{Credentials, DIAL_MAX, ExpectedPeer, IdentityKeeper, NodeKey, dial_pinned},
-    membership::JOIN_PROTOCOL,
-};
+use muster_ca::{Credentials, DIAL_MAX, ExpectedPeer, IdentityKeeper, NodeKey, dial_pinned};
+use muster_manager::membership::JOIN_PROTOCOL;
 use muster_proto::{
     join_token::JoinToken,
     v1::{

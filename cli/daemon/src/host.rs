@@ -18,12 +18,9 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use muster_agent::ingress::Sockets;
-use muster_manager::{
-    Start as Beginning,
-    membership::{leaderless::LeaderlessReport, recovery::RecoveredCluster},
-    replica::digest::StateDigest,
-};
+use muster_manager::{Start as Beginning, membership::leaderless::LeaderlessReport};
 use muster_proto::v1;
+use muster_raft::{recovery::RecoveredCluster, replica::digest::StateDigest};
 use muster_types::id::NodeId;
 use tokio::{
     net::TcpListener,

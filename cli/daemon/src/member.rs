@@ -20,15 +20,14 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use muster_agent::NodeImageStore;
-use muster_manager::{
-    Manager, Start as Beginning,
-    api::authorization::AccessDenied,
-    ca::{Alpn, DIAL_MAX, DialError, ExpectedPeer, IdentityKeeper},
-    membership::recovery::{self, RecoveredCluster},
-    raft::peer_authorization::Dismissal,
-    raft_group::HandOverError,
-};
+use muster_ca::{Alpn, DIAL_MAX, DialError, ExpectedPeer, IdentityKeeper};
+use muster_manager::{Manager, Start as Beginning, api::authorization::AccessDenied};
 use muster_proto::rejection::RejectionReason;
+use muster_raft::{
+    consensus::peer_authorization::Dismissal,
+    group::HandOverError,
+    recovery::{self, RecoveredCluster},
+};
 use tokio::{net::TcpListener, sync::watch};
 use tower::util::BoxCloneSyncService;
 

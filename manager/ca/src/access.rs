@@ -13,7 +13,7 @@ use super::{
     routes::{self, CertificateError},
 };
 
-pub(crate) fn create(cluster_key: &ClusterKey) -> Result<AccessCertificate, CertificateError> {
+pub fn create(cluster_key: &ClusterKey) -> Result<AccessCertificate, CertificateError> {
     let key = rcgen::KeyPair::generate()?;
     let mut params = routes::params_for("access.muster")?;
     params
@@ -27,7 +27,7 @@ pub(crate) fn create(cluster_key: &ClusterKey) -> Result<AccessCertificate, Cert
     })
 }
 
-pub(crate) fn open(
+pub fn open(
     cluster_key: &ClusterKey,
     stored: &AccessCertificate,
 ) -> Result<CertifiedKey, CertificateError> {

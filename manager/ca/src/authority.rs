@@ -19,7 +19,7 @@ use super::{
     names::{manager_name, node_name},
     peer::{CertifiedRole, RAFT_ID, only},
 };
-use crate::ca::validity::{CA_VALIDITY, CLOCK_SKEW};
+use crate::validity::{CA_VALIDITY, CLOCK_SKEW};
 
 /// RFC 5280 requires a positive number of at most 20 bytes. 128 random bits never repeat.
 const SERIAL_BYTES: usize = 16;
@@ -164,7 +164,7 @@ fn root_params(cluster: ClusterId, now: Timestamp) -> CertificateParams {
 }
 
 /// Returns the error that [`Authority::sign`] would return for this key, before anything is signed.
-pub(crate) fn check_public_key(der: &[u8]) -> Result<(), CaError> {
+pub fn check_public_key(der: &[u8]) -> Result<(), CaError> {
     public_key(der).map(drop)
 }
 

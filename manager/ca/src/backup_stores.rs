@@ -13,21 +13,21 @@ use super::{ClusterKey, files};
 const ABOUT: &[u8] = b"muster backup store, 1";
 
 /// Encrypts a password or the key of a repository.
-pub(crate) fn seal(cluster_key: &ClusterKey, secret: &[u8]) -> Result<SealedContent, String> {
+pub fn seal(cluster_key: &ClusterKey, secret: &[u8]) -> Result<SealedContent, String> {
     cluster_key
         .seal(secret, ABOUT)
         .map(SealedContent::new)
         .map_err(|error| error.to_string())
 }
 
-pub(crate) fn has_password(cluster_key: &ClusterKey, store: &BackupStore, password: &str) -> bool {
+pub fn has_password(cluster_key: &ClusterKey, store: &BackupStore, password: &str) -> bool {
     cluster_key
         .open(store.password.bytes(), ABOUT)
         .is_ok_and(|own| own == password.as_bytes())
 }
 
 /// Returns the repository of a volume or of the cluster's state. It has the password only without `key`.
-pub(crate) fn repository(
+pub fn repository(
     state: &State,
     cluster_key: &ClusterKey,
     store: &BackupStore,
@@ -67,7 +67,7 @@ pub(crate) fn repository(
 }
 
 /// Returns the directory of a volume's repository in its store. No named volume begins with the `_` of a path.
-pub(crate) fn directory(volume: &str) -> String {
+pub fn directory(volume: &str) -> String {
     /// Keeps the name below the limit of file systems.
     const CHARS_MAX: usize = 100;
     if !muster_types::host_storage::is_path(volume) {

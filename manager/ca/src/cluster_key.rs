@@ -84,7 +84,7 @@ impl ClusterKey {
     }
 
     /// Returns the first key and these later ones. Secret.
-    pub(crate) fn bytes_with(&self, ids: &[KeyId]) -> Vec<u8> {
+    pub fn bytes_with(&self, ids: &[KeyId]) -> Vec<u8> {
         let ring = self.0.read_locked();
         let later = ring.later.iter().filter(|key| ids.contains(&key.id()));
         [&ring.first]
@@ -105,7 +105,7 @@ impl ClusterKey {
     }
 
     /// Adds a new key, which does not encrypt yet.
-    pub(crate) fn add_new(&self) -> Result<KeyId, SealError> {
+    pub fn add_new(&self) -> Result<KeyId, SealError> {
         let key = SecretKey(random()?);
         self.0.write_locked().later.push(key);
         Ok(key.id())
@@ -119,7 +119,7 @@ impl ClusterKey {
         ring.later.extend(added);
     }
 
-    pub(crate) fn encrypt_with(&self, id: Option<KeyId>) {
+    pub fn encrypt_with(&self, id: Option<KeyId>) {
         self.0.write_locked().current = id;
     }
 
@@ -181,13 +181,13 @@ impl ClusterKey {
     }
 
     /// Returns a MAC under the current key. A manager that lacks this key cannot admit a node or encrypt either.
-    pub(crate) fn tag<const N: usize>(&self, purpose: &[u8], message: &[u8]) -> [u8; N] {
+    pub fn tag<const N: usize>(&self, purpose: &[u8], message: &[u8]) -> [u8; N] {
         let Keyring { first, current, .. } = *self.0.read_locked();
         self.find(current).unwrap_or(first).tag(purpose, message)
     }
 
     /// Identifies a secret to those who have this key.
-    pub(crate) fn fingerprint(&self, id: Option<KeyId>, secret: &[u8]) -> Option<u64> {
+    pub fn fingerprint(&self, id: Option<KeyId>, secret: &[u8]) -> Option<u64> {
         Some(u64::from_be_bytes(
             self.find(id)
                 .ok()?

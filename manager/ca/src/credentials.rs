@@ -95,7 +95,7 @@ fn renewal(issued_at: Timestamp, expires_at: Timestamp, chance: u8) -> Timestamp
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::platform::clock::{Clock, WallClock};
+    use crate::tests::wall_time;
 
     #[test]
     fn renewal_is_in_the_middle_of_a_certificates_life_however_short_that_is() {
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn the_skew_of_clocks_does_not_make_a_new_certificate_due() {
-        let now = WallClock.now();
+        let now = wall_time();
         let authority = Authority::create(ClusterId::from_bits(1), now).unwrap();
         let validity = Duration::from_secs(1_000);
         let made = Credentials::issue(

@@ -5,19 +5,11 @@ use muster_types::file::{FilePin, SealedContent};
 
 use super::{ClusterKey, SealError};
 
-pub(crate) fn seal(
-    key: &ClusterKey,
-    pin: FilePin,
-    content: &[u8],
-) -> Result<SealedContent, SealError> {
+pub fn seal(key: &ClusterKey, pin: FilePin, content: &[u8]) -> Result<SealedContent, SealError> {
     key.seal(content, &about(pin)).map(SealedContent::new)
 }
 
-pub(crate) fn open(
-    key: &ClusterKey,
-    pin: FilePin,
-    sealed: &SealedContent,
-) -> Result<Vec<u8>, SealError> {
+pub fn open(key: &ClusterKey, pin: FilePin, sealed: &SealedContent) -> Result<Vec<u8>, SealError> {
     key.open(sealed.bytes(), &about(pin))
 }
 

@@ -8,7 +8,7 @@ use muster_dial::tls;
 use super::routes::certificates_in;
 
 /// Returns a client that trusts the roots of the host, and these.
-pub(crate) fn client(further_roots: &str) -> reqwest::ClientBuilder {
+pub fn client(further_roots: &str) -> reqwest::ClientBuilder {
     let mut roots = tls::host_roots();
     roots.add_parsable_certificates(certificates_in(further_roots).unwrap_or_default());
     reqwest::Client::builder()
@@ -17,7 +17,7 @@ pub(crate) fn client(further_roots: &str) -> reqwest::ClientBuilder {
 }
 
 /// Returns the delay that a response asks for.
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let field = |name| headers.get(name)?.to_str().ok();
     let date = |name| httpdate::parse_http_date(field(name)?).ok();
     let seconds = field(header::RETRY_AFTER)?.parse().ok();

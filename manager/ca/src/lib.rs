@@ -7,26 +7,25 @@
 //! to another node ([`IdentityKeeper`]), and by RPCs (to get the caller's identity from [`peer`]).
 //! Deliberately does not know where keys are stored, nor what a caller may do.
 
-pub(crate) mod access;
+pub mod access;
 mod authority;
-pub(crate) mod backup_stores;
-pub mod bootstrap;
+pub mod backup_stores;
 mod cluster_key;
 mod credentials;
 mod dial;
 mod dial_error;
 mod digest;
 mod error;
-pub(crate) mod files;
+pub mod files;
 mod handshake;
-pub(crate) mod https;
+pub mod https;
 mod keeper;
 mod names;
 mod node_key;
 mod peer;
 mod pinned;
-pub(crate) mod registry_credentials;
-pub(crate) mod routes;
+pub mod registry_credentials;
+pub mod routes;
 #[cfg(test)]
 mod tests;
 pub mod unlock;
@@ -35,9 +34,8 @@ mod verified;
 
 pub use muster_proto::digest::digest_of;
 
-pub(crate) use self::authority::check_public_key;
 pub use self::{
-    authority::Authority,
+    authority::{Authority, check_public_key},
     cluster_key::{ClusterKey, SealError},
     credentials::Credentials,
     dial::{DIAL_MAX, ExpectedPeer, dial_pinned},

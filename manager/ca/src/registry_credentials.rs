@@ -12,10 +12,7 @@ use prost::Message as _;
 
 use super::{ClusterKey, SealError};
 
-pub(crate) fn seal(
-    key: &ClusterKey,
-    login: &RegistryCredentials,
-) -> Result<SealedContent, SealError> {
+pub fn seal(key: &ClusterKey, login: &RegistryCredentials) -> Result<SealedContent, SealError> {
     let secret = v1::LoginSecret::from(&login.secret).encode_to_vec();
     let about = about(&login.registry, &login.username);
     key.seal(&secret, &about).map(SealedContent::new)
@@ -23,7 +20,7 @@ pub(crate) fn seal(
 
 /// Returns the credentials for an image of the registry, in the order in which to try them: those of
 /// the specs, then the cluster's.
-pub(crate) fn candidates<'a>(
+pub fn candidates<'a>(
     state: &State,
     registry: &Registry,
     specs: impl IntoIterator<Item = &'a ServiceSpec>,
@@ -48,7 +45,7 @@ pub(crate) fn candidates<'a>(
     found
 }
 
-pub(crate) fn open(
+pub fn open(
     key: &ClusterKey,
     login: &ServiceCredentials,
 ) -> Result<RegistryCredentials, SealError> {
@@ -65,7 +62,7 @@ pub(crate) fn open(
 }
 
 /// No registry's address contains a line break.
-pub(crate) fn about(registry: &Registry, username: &str) -> Vec<u8> {
+pub fn about(registry: &Registry, username: &str) -> Vec<u8> {
     format!("muster registry login, 1\n{registry}\n{username}").into_bytes()
 }
 

@@ -28,21 +28,21 @@ const LOCAL_VALIDITY: Duration = Duration::from_hours(90 * 24);
 pub(crate) const PEM_BYTES_MAX: usize = 64 << 10;
 
 /// Its message is for users.
-pub(crate) type CertificateError = Box<dyn std::error::Error + Send + Sync>;
+pub type CertificateError = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, CertificateError>;
 
-pub(crate) fn seal(cluster_key: &ClusterKey, secret: &str) -> Result<SealedContent> {
+pub fn seal(cluster_key: &ClusterKey, secret: &str) -> Result<SealedContent> {
     Ok(SealedContent::new(
         cluster_key.seal(secret.as_bytes(), ABOUT)?,
     ))
 }
 
-pub(crate) fn open(cluster_key: &ClusterKey, sealed: &SealedContent) -> Result<String> {
+pub fn open(cluster_key: &ClusterKey, sealed: &SealedContent) -> Result<String> {
     Ok(String::from_utf8(cluster_key.open(sealed.bytes(), ABOUT)?)?)
 }
 
 /// Returns the certificates in a PEM file, of which there is at least one.
-pub(crate) fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>> {
+pub fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>> {
     if text.len() > PEM_BYTES_MAX {
         return Err(
             "the file is larger than 64KiB; leave out the certificates that are not needed".into(),
@@ -65,7 +65,7 @@ pub(crate) fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>
     Ok(all)
 }
 
-pub(crate) fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
+pub fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
     certificates
         .iter()
         .map(|der| pem::encode(&pem::Pem::new("CERTIFICATE", der.to_vec())).replace('\r', ""))
@@ -73,7 +73,7 @@ pub(crate) fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
 }
 
 /// Reads a chain and its private key from one PEM file, in any order.
-pub(crate) fn read(
+pub fn read(
     cluster_key: &ClusterKey,
     bundle: &str,
     issuer: CertificateIssuer,
@@ -146,7 +146,7 @@ pub(crate) fn read(
 }
 
 /// The subject is empty, because a common name cannot hold every host.
-pub(crate) fn params_for(host: &str) -> Result<CertificateParams> {
+pub fn params_for(host: &str) -> Result<CertificateParams> {
     let mut params = CertificateParams::new([host.to_owned()])?;
     params.distinguished_name = DistinguishedName::new();
     Ok(params)
@@ -165,7 +165,7 @@ fn root_params(cluster: ClusterId, now: Timestamp) -> CertificateParams {
 }
 
 /// Returns another certificate for the root's key, and the names for which it counts: private ones, and `hosts`.
-pub(crate) fn constrain_root<'a>(
+pub fn constrain_root<'a>(
     cluster_key: &ClusterKey,
     root: &StoredCertificate,
     cluster: ClusterId,
@@ -217,7 +217,7 @@ pub(crate) fn constrain_root<'a>(
     Ok((params.self_signed(&key)?.pem(), permitted))
 }
 
-pub(crate) fn create_root(
+pub fn create_root(
     cluster_key: &ClusterKey,
     cluster: ClusterId,
     now: Timestamp,
@@ -232,7 +232,7 @@ pub(crate) fn create_root(
     )
 }
 
-pub(crate) fn sign_locally(
+pub fn sign_locally(
     cluster_key: &ClusterKey,
     root: &StoredCertificate,
     host: &str,

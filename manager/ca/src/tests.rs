@@ -26,10 +26,13 @@ use super::{
     InvalidCertificate, NODE_VALIDITY, NodeKey, PeerIdentity, PresentedCertificate, dial_pinned,
     digest,
 };
-use crate::{
-    ca::CertifiedRole,
-    platform::clock::{Clock, WallClock},
-};
+use crate::CertifiedRole;
+
+/// Returns the host's time, against which rustls checks certificates.
+pub(crate) fn wall_time() -> Timestamp {
+    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().expect("a time after 1970");
+    Timestamp::from_millis(u64::try_from(since_epoch.as_millis()).expect("a time in range"))
+}
 
 const CLUSTER: ClusterId = ClusterId::from_bits(1);
 const MANAGER: NodeId = NodeId::from_bits(10);
@@ -38,11 +41,11 @@ const RAFT_ID: RaftId = RaftId(7);
 const DEADLINE: Duration = Duration::from_secs(30);
 
 fn authority() -> Authority {
-    Authority::create(CLUSTER, WallClock.now()).expect("a CA")
+    Authority::create(CLUSTER, wall_time()).expect("a CA")
 }
 
 fn credentials(authority: &Authority, node: NodeId, role: Role) -> Credentials {
-    Credentials::issue(authority, node, part(role), WallClock.now(), NODE_VALIDITY).expect("issued")
+    Credentials::issue(authority, node, part(role), wall_time(), NODE_VALIDITY).expect("issued")
 }
 
 fn part(role: Role) -> CertifiedRole {
@@ -237,14 +240,8 @@ async fn an_expired_certificate_counts_during_its_grace_period() {
     let authority = authority();
     let manager = keeper(&authority, MANAGER, Role::Manager);
     let life = NODE_VALIDITY / 3;
-    let short = Credentials::issue(
-        &authority,
-        WORKER,
-        CertifiedRole::Worker,
-        WallClock.now(),
-        life,
-    )
-    .unwrap();
+    let short =
+        Credentials::issue(&authority, WORKER, CertifiedRole::Worker, wall_time(), life).unwrap();
     let expires_at = short.identity().unwrap().expires_at;
     let server = Server::start(manager.clone()).await;
     let (presented, _) = server
@@ -314,7 +311,7 @@ async fn an_expired_server_is_rejected() {
         &authority,
         MANAGER,
         part(Role::Manager),
-        WallClock.now(),
+        wall_time(),
         Duration::ZERO,
     )
     .unwrap();
@@ -391,7 +388,7 @@ async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_rejected() {
     let old = authority();
     let new = authority();
     let both = format!("{}{}", new.cert_pem(), old.cert_pem());
-    let crossed = old.certify(&new, WallClock.now()).unwrap();
+    let crossed = old.certify(&new, wall_time()).unwrap();
     let nodes = [
         keeper(&old, MANAGER, Role::Manager),
         keeper(&old, WORKER, Role::Worker),
@@ -575,7 +572,7 @@ fn a_ca_read_back_signs_for_the_same_cluster() {
             WORKER,
             CertifiedRole::Worker,
             &key.public_der(),
-            WallClock.now(),
+            wall_time(),
             NODE_VALIDITY,
         )
         .expect("signed");
@@ -651,7 +648,7 @@ fn an_invalid_public_key_is_rejected() {
             WORKER,
             CertifiedRole::Worker,
             &der,
-            WallClock.now(),
+            wall_time(),
             NODE_VALIDITY,
         );
         assert!(

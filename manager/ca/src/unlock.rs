@@ -33,7 +33,7 @@ fn locking(key: &UnlockKey) -> Result<ClusterKey, SealError> {
     ClusterKey::from_bytes(key.bytes())
 }
 
-pub(crate) fn seal(cluster: &ClusterKey, key: &UnlockKey) -> Result<SealedContent, SealError> {
+pub fn seal(cluster: &ClusterKey, key: &UnlockKey) -> Result<SealedContent, SealError> {
     cluster
         .seal(key.bytes(), UNLOCK_KEY)
         .map(SealedContent::new)

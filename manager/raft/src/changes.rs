@@ -4,7 +4,7 @@
 //! Level-triggered: a watcher that sleeps through a thousand entries wakes once and finds them
 //! merged into one set of places to check. There is no queue that could overflow.
 
-pub(crate) mod debounce;
+pub mod debounce;
 
 use std::sync::{Arc, Mutex, Weak};
 

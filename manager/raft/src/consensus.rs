@@ -1,8 +1,8 @@
-//! Replication of the log with openraft, and its settings. Openraft's own types stay inside this crate:
-//! callers see [`crate::replica`].
+//! Replication of the log with openraft, and its settings. Outside of tests, other crates do not use
+//! openraft's types. They see [`crate::replica`] and [`crate::replication`].
 
 pub mod alone;
-pub(crate) mod election;
+pub mod election;
 pub mod grpc;
 pub mod inbox;
 pub(crate) mod last_contact;
@@ -12,7 +12,7 @@ pub(crate) mod network;
 pub mod peer_authorization;
 pub mod promise;
 pub(crate) mod propose_error;
-pub(crate) mod proposer;
+pub mod proposer;
 pub(crate) mod read_index;
 pub(crate) mod recent;
 pub(crate) mod shared;
@@ -27,9 +27,9 @@ use muster_types::version::Term;
 
 pub use crate::platform::Peer;
 use crate::platform::disk::SnapshotEvery;
+pub use crate::raft_types::{Batch, Raft, SnapshotMeta, Vote};
 pub(crate) use crate::raft_types::{
-    Batch, LogId, Metrics, Outcomes, Raft, SnapshotFile, SnapshotMeta, StorageError,
-    StoredMembership, TypeConfig, Vote, bounds_of,
+    LogId, Metrics, Outcomes, SnapshotFile, StorageError, StoredMembership, TypeConfig, bounds_of,
 };
 
 /// Returns the term of a leader in the form that everything outside Raft uses. Two managers can
@@ -52,12 +52,16 @@ const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Maximum time to wait for the response to one vote request.
 pub(crate) const VOTE_MAX: Duration = Duration::from_millis(300);
 /// Leader lease: a voter that has had contact with a leader rejects all other candidates for this long.
-pub(crate) const LEASE: Duration = Duration::from_millis(400);
+pub const LEASE: Duration = Duration::from_millis(400);
 /// Maximum number of entries in one message to a follower. The transport also limits the message in
 /// bytes.
 const PAYLOAD_ENTRIES_MAX: u64 = 300;
 
-pub(crate) fn config(cluster: String, snapshot_every: SnapshotEvery) -> Arc<openraft::Config> {
+/// Openraft's settings.
+pub type Settings = openraft::Config;
+
+/// Returns the settings that every manager runs with.
+pub fn config(cluster: String, snapshot_every: SnapshotEvery) -> Arc<Settings> {
     Arc::new(openraft::Config {
         cluster_name: cluster,
         heartbeat_interval: millis(HEARTBEAT),

@@ -1,9 +1,9 @@
-//! History of the cluster's events on this manager. [`crate::api::events`] shows it.
+//! History of the cluster's events on this manager. `muster_manager::api::events` shows it.
 //!
 //! `muster_core` derives the events from the commands in the log, so all managers have the same ones under
 //! the same positions. The state machine passes them to [`History`], where a thread of its own stores them. A
 //! slow disk therefore never delays the log. The history holds no state: if it is lost or cannot be used, the
-//! manager begins a new one and notes the gap ([ADR 27](../../docs/adr/0027-events-from-the-log.md)).
+//! manager begins a new one and notes the gap ([ADR 27](../../../docs/adr/0027-events-from-the-log.md)).
 
 pub(crate) mod attribution;
 mod store;
@@ -24,7 +24,7 @@ use muster_proto::v1;
 use muster_types::{event::Event, time::Timestamp};
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub(crate) use self::writer::gap;
+pub use self::writer::gap;
 use self::writer::{GATHERED_MAX, Writer};
 
 /// Maximum number of orders that wait for the thread.
@@ -36,9 +36,9 @@ const WAITING_MAX: usize = 20_000;
 /// Position of an event: the number of its command in the log, and its own number among the events of that
 /// command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
-    pub(crate) command: u64,
-    pub(crate) number: u32,
+pub struct Position {
+    pub command: u64,
+    pub number: u32,
 }
 
 impl Position {
@@ -98,10 +98,10 @@ pub(crate) fn of_command(
 
 /// Events of the history, in order.
 #[derive(Debug, Default)]
-pub(crate) struct Page {
-    pub(crate) events: Vec<v1::Event>,
+pub struct Page {
+    pub events: Vec<v1::Event>,
     /// Where the history begins, and when. Earlier events are not known any more.
-    pub(crate) floor: (Position, Timestamp),
+    pub floor: (Position, Timestamp),
 }
 
 enum WriterRequest {
@@ -131,7 +131,7 @@ enum WriterRequest {
 
 /// The history as the other parts of a manager use it. It does nothing on a disk that has no place for it.
 #[derive(Clone, Default)]
-pub(crate) struct History(Option<Queue>);
+pub struct History(Option<Queue>);
 
 #[derive(Clone)]
 struct Queue {
@@ -247,7 +247,7 @@ impl History {
     }
 
     /// Returns some of the events after a position. None if there is no history.
-    pub(crate) async fn read(&self, after: Position) -> Option<Page> {
+    pub async fn read(&self, after: Position) -> Option<Page> {
         let (tx, positioned) = oneshot::channel();
         let queue = self.0.as_ref()?;
         queue
@@ -260,13 +260,13 @@ impl History {
     }
 
     /// Returns the position of the newest event that was added before this call.
-    pub(crate) async fn newest(&self) -> Option<Position> {
+    pub async fn newest(&self) -> Option<Position> {
         self.read(Position::after(u64::MAX)).await?;
         Some(*self.0.as_ref()?.newest.borrow())
     }
 
     /// Returns once there are events after this position.
-    pub(crate) async fn grown(&self, beyond: Position) {
+    pub async fn grown(&self, beyond: Position) {
         let newest = self.0.as_ref().map(|queue| queue.newest.clone());
         let Some(mut newest) = newest else {
             return std::future::pending().await;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Failure(Arc<OnceLock<Arc<str>>>);
+pub struct Failure(Arc<OnceLock<Arc<str>>>);
 
 impl Failure {
     /// Keeps the first reason. Later reasons follow from it and are dropped.
@@ -12,7 +12,7 @@ impl Failure {
         self.0.get_or_init(|| why.into());
     }
 
-    pub(crate) fn get(&self) -> Option<Arc<str>> {
+    pub fn get(&self) -> Option<Arc<str>> {
         self.0.get().cloned()
     }
 }

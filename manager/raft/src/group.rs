@@ -15,11 +15,10 @@ use muster_types::version::Term;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-pub use self::hand_over::HandOverError;
-pub(crate) use self::hand_over::Succession;
+pub use self::hand_over::{HandOverError, Succession};
 use self::step::{GroupStep, next_step};
 use crate::{
-    raft::{
+    consensus::{
         Peer,
         leadership::Leadership,
         members::{Group, Members, MembersError},

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use muster_core::state::State;
 use muster_types::node::Node;
 
-pub(crate) struct NodeNames<'a> {
+#[derive(Debug)]
+pub struct NodeNames<'a> {
     /// Number of nodes with each hostname.
     counts: BTreeMap<&'a str, usize>,
 }
 
 impl<'a> NodeNames<'a> {
-    pub(crate) fn new(state: &'a State) -> Self {
+    pub fn new(state: &'a State) -> Self {
         let mut counts = BTreeMap::new();
         for node in state.nodes() {
             *counts.entry(hostname(node)).or_default() += 1;
@@ -20,7 +21,7 @@ impl<'a> NodeNames<'a> {
         Self { counts }
     }
 
-    pub(crate) fn of(&self, node: &Node) -> String {
+    pub fn of(&self, node: &Node) -> String {
         match hostname(node) {
             "" => node.id.to_string(),
             shared if self.counts.get(shared).is_some_and(|count| *count > 1) => {
@@ -32,7 +33,7 @@ impl<'a> NodeNames<'a> {
 }
 
 /// Empty before the node's first session.
-pub(crate) fn hostname(node: &Node) -> &str {
+pub fn hostname(node: &Node) -> &str {
     node.description
         .as_ref()
         .map_or("", |description| &description.hostname)

@@ -12,7 +12,6 @@ pub mod disk;
 pub mod network;
 pub(crate) mod open_error;
 mod peer;
-pub mod preflight;
 pub mod random;
 pub(crate) mod slowdown;
 pub(crate) mod store;

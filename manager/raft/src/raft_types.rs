@@ -1,5 +1,5 @@
 //! Openraft's type configuration and the entries of the log, which [`crate::storage`] stores and
-//! [`crate::raft`] replicates.
+//! [`crate::consensus`] replicates.
 
 pub(crate) mod batch;
 pub(crate) mod entry;
@@ -14,21 +14,21 @@ use std::{
 use muster_core::state::CommandOutcome;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::batch::Batch;
+pub use self::batch::Batch;
 use crate::platform::Peer;
 
 /// The outcomes of a [`Batch`], in its order. Empty for entries that openraft makes itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Outcomes(pub(crate) Vec<CommandOutcome>);
+pub struct Outcomes(pub(crate) Vec<CommandOutcome>);
 
 /// A snapshot's file: saved here, or being received from another manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotFile {
+pub struct SnapshotFile {
     pub(crate) path: PathBuf,
 }
 
 openraft::declare_raft_types!(
-    pub(crate) TypeConfig:
+    pub TypeConfig:
         D = Batch,
         R = Outcomes,
         NodeId = u64,
@@ -38,11 +38,11 @@ openraft::declare_raft_types!(
         AsyncRuntime = runtime::Runtime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
+pub type Raft = openraft::Raft<TypeConfig>;
 pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
+pub type Vote = openraft::Vote<u64>;
 pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
+pub type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
 pub(crate) type Metrics = openraft::RaftMetrics<u64, Peer>;
 
@@ -62,7 +62,7 @@ pub(crate) fn bounds_of(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 /// Returns the size of a value in the encoding of the log.
-pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
+pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     struct Counter(usize);
     impl io::Write for Counter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -5,6 +5,8 @@
 //! committed, because an acknowledged one may be among them. The new store is created beside the
 //! current one and replaces it in steps that can be repeated, so a crash leaves one or the other.
 //! The former store is kept as `manager.former`.
+//!
+//! The futures are boxed for the same reason as those of [`crate::replication`].
 
 pub mod alive;
 
@@ -15,6 +17,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::BoxFuture;
 use muster_core::{
     cluster::{recovery, recovery::Survivor},
     formats::LOG_FORMAT,
@@ -28,11 +31,11 @@ use openraft::{
 };
 
 use crate::{
-    platform::{Disk, disk::IfMissing},
-    raft::{
+    consensus::{
         LogId, Peer, SnapshotMeta, StorageError, StoredMembership, Vote, raft_term,
         state_machine::apply_batch, term_of,
     },
+    platform::{Disk, disk::IfMissing},
     storage::{self, OpenError, disk::HostDisk, files},
 };
 
@@ -79,29 +82,31 @@ struct LocalCopy {
 }
 
 /// Creates the new store beside the current one. Must be followed by [`put_in_place`].
-pub async fn prepare(
-    data_dir: &Path,
-    survivor: &Survivor,
+pub fn prepare<'a>(
+    data_dir: &'a Path,
+    survivor: &'a Survivor,
     now: Timestamp,
-) -> Result<RecoveredCluster, RecoveryError> {
-    let copy = read(data_dir).await?;
-    make(data_dir.join(NEW), copy, survivor, now).await
+) -> BoxFuture<'a, Result<RecoveredCluster, RecoveryError>> {
+    Box::pin(async move {
+        let copy = read(data_dir).await?;
+        make(data_dir.join(NEW), copy, survivor, now).await
+    })
 }
 
 /// Creates the store of a manager that begins with a copy from elsewhere.
-pub async fn found(
+pub fn found<'a>(
     data_dir: &Path,
     mut state: State,
-    survivor: &Survivor,
+    survivor: &'a Survivor,
     now: Timestamp,
-) -> Result<RecoveredCluster, RecoveryError> {
+) -> BoxFuture<'a, Result<RecoveredCluster, RecoveryError>> {
     recovery::inherit(&mut state);
     let copy = LocalCopy {
         term: raft_term(state.applied().term),
         index: state.applied().index,
         state,
     };
-    make(storage::dir(data_dir), copy, survivor, now).await
+    Box::pin(make(storage::dir(data_dir), copy, survivor, now))
 }
 
 /// Replaces the current store with the new one. After a crash, a repeated call continues where the

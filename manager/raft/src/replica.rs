@@ -1,7 +1,7 @@
 //! This manager's copy of the replicated state, and the only way to change it. The RPC handlers,
 //! the dispatcher and the leader loop hold a replica, and none of them sees openraft.
 
-pub(crate) mod current_call;
+pub mod current_call;
 pub mod digest;
 
 use std::{sync::Arc, time::Duration};
@@ -21,17 +21,17 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-pub use crate::raft::propose_error::{DEADLINE, ProposeError};
+pub use crate::consensus::propose_error::{DEADLINE, ProposeError};
 use crate::{
     changes::Watcher,
-    failure::Failure,
-    names::NodeNames,
-    raft::{
+    consensus::{
         leadership::Leadership,
         proposer::{self, Proposal},
         read_index::Waiting,
         shared::SharedState,
     },
+    failure::Failure,
+    names::NodeNames,
     storage::disk_space::DiskSpace,
 };
 use muster_core::{formats::PREVIOUS_LOG_FORMAT, migrate};
@@ -101,7 +101,7 @@ impl Replica {
     }
 
     /// Rejects a command that some manager cannot read, because its entry would stop that manager.
-    pub(crate) fn readable_by_all(&self, command: &Command) -> Result<(), ProposeError> {
+    pub fn readable_by_all(&self, command: &Command) -> Result<(), ProposeError> {
         let needs = command.format();
         self.read(|state| {
             match state
@@ -172,7 +172,7 @@ impl Replica {
         self.0.writes.read()
     }
 
-    pub(crate) fn is_disk_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         self.0.disk_space.is_full()
     }
 
@@ -195,7 +195,7 @@ impl Replica {
     }
 
     /// Returns whether the state is older than any that this version plans or admits on.
-    pub(crate) fn has_old_format(&self) -> bool {
+    pub fn has_old_format(&self) -> bool {
         self.read(migrate::first_command).is_some()
     }
 
@@ -248,7 +248,7 @@ impl Replica {
     }
 
     /// Like [`Replica::watch`], for a reader that only needs to know that a change has matched.
-    pub(crate) fn watch_for(
+    pub fn watch_for(
         &self,
         matches: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
     ) -> Watcher {
@@ -256,7 +256,7 @@ impl Replica {
     }
 
     /// Like [`Replica::watch`], with the hints for plans.
-    pub(crate) fn watch_to_plan(&self) -> Watcher {
+    pub fn watch_to_plan(&self) -> Watcher {
         self.0.shared.changes.watch_to_plan()
     }
 

@@ -11,17 +11,17 @@
 //! manager/snapshots/  see [`crate::storage::snapshots`]
 //! ```
 
-pub(crate) mod audit;
+pub mod audit;
 pub mod backup;
 pub(crate) mod commit;
 pub(crate) mod compaction;
-pub(crate) mod disk;
+pub mod disk;
 pub(crate) mod disk_space;
 pub(crate) mod files;
-pub(crate) mod journal;
-pub(crate) mod log;
+pub mod journal;
+pub mod log;
 pub(crate) mod record;
-pub(crate) mod snapshots;
+pub mod snapshots;
 mod watermark;
 
 use std::{
@@ -48,14 +48,14 @@ const MARKER: &str = "STORE";
 const MARKER_FIRST_LINE: &str = "muster store";
 
 #[derive(Debug)]
-pub(crate) struct OpenedStorage {
-    pub(crate) log: Log,
-    pub(crate) snapshots: Arc<Snapshots>,
+pub struct OpenedStorage {
+    pub log: Log,
+    pub snapshots: Arc<Snapshots>,
 }
 
 /// Opens the store after inspecting it. A store that is rejected stays as it was, except that
 /// half-written files are removed.
-pub(crate) fn open(
+pub fn open(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     missing: IfMissing,
@@ -150,7 +150,7 @@ fn read_marker(dir: &Path, text: &str) -> Result<u32, OpenError> {
     })
 }
 
-pub(crate) fn dir(data_dir: &Path) -> PathBuf {
+pub fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("manager")
 }
 

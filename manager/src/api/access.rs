@@ -37,7 +37,6 @@ use crate::{
         routes::RoutesApi,
         volumes::stores::BackupStores,
     },
-    ca,
     handle::Handle,
     status,
 };
@@ -256,7 +255,7 @@ impl access_server::Access for AccessApi {
             .new_token(context, (name, role, request.stacks), &request.hash, ttl)
             .await?;
         token.created_by = Some(creator);
-        let certificate = ca::access::create(&self.handle.config.cluster_key)
+        let certificate = muster_ca::access::create(&self.handle.config.cluster_key)
             .map_err(|error| Status::internal(error.to_string()))?;
         self.change_access(
             context,

@@ -23,6 +23,7 @@ use muster_proto::{
     rejection::RejectionReason,
     rights::{self, CallEffect, Right},
 };
+use muster_raft::replica::current_call;
 use muster_types::{
     access::{AccessRole, AccessToken, TokenKind},
     audit::{AuditResult, AuditedCall},
@@ -36,7 +37,7 @@ use super::{
     authorization::{Caller, CallerName},
     forward::PassedOn,
 };
-use crate::{handle::access::valid_token, replica::current_call, status};
+use crate::{handle::access::valid_token, status};
 
 type BoxedService = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
@@ -188,7 +189,7 @@ impl Auditor {
             // A manager that is cut off does not know of removed tokens.
             if replica.leading().is_some() || !self.handle.knows_leader() {
                 match replica.barrier().await {
-                    Ok(()) | Err(crate::replica::ProposeError::NotLeader { .. }) => {}
+                    Ok(()) | Err(muster_raft::replica::ProposeError::NotLeader { .. }) => {}
                     Err(error) => return Err(status::unproposed(&error)),
                 }
             }

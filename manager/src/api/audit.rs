@@ -12,6 +12,15 @@ use muster_proto::v1::{
     audit_client::AuditClient,
     audit_server::{Audit, AuditServer},
 };
+use muster_raft::{
+    consensus::leadership::Leadership,
+    platform::{
+        Peer,
+        connect::{self, Connect, SHORT_PING_MAX},
+    },
+    replica::current_call,
+    storage::audit::AuditQuery,
+};
 use muster_types::{
     audit::{AuditRecord, AuditResult, AuditedCall, RECORDS_MAX},
     id::{NodeId, RequestId},
@@ -22,18 +31,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, transport::Channel};
 
 use super::authorization::Caller;
-use crate::{
-    ca,
-    handle::Handle,
-    platform::{
-        Peer,
-        connect::{self, Connect, SHORT_PING_MAX},
-    },
-    raft::leadership::Leadership,
-    replica::current_call,
-    status,
-    storage::audit::AuditQuery,
-};
+use crate::{handle::Handle, status};
 
 /// The caller of a call without a valid token.
 pub const UNKNOWN_CALLER: &str = "(unknown)";
@@ -285,7 +283,7 @@ impl Audit for Auditor {
         &self,
         request: Request<v1::AuditRecord>,
     ) -> Result<Response<v1::AccessChanged>, Status> {
-        let node = ca::peer(&request)?.node_id;
+        let node = muster_ca::peer(&request)?.node_id;
         let is_manager = matches!(request.extensions().get(), Some(Caller::Manager(_)));
         let record = request.into_inner();
         // A record without an id is of a call at a node's socket.

@@ -4,8 +4,8 @@
 //! [`AuthorizationLayer`] consults the table for each call, at the port for nodes and at the local socket. A
 //! caller's role must hold in its certificate and in the replicated state; the lesser of the two
 //! counts. Rules about single objects (a worker reports only on its own tasks, a session belongs to
-//! the node in the certificate) are up to the services, which use [`crate::ca::peer`]. The decision
-//! is pure. This module does not identify callers; [`crate::ca`] does.
+//! the node in the certificate) are up to the services, which use [`muster_ca::peer`]. The decision
+//! is pure. This module does not identify callers; [`muster_ca`] does.
 
 mod caller;
 mod layer;
@@ -15,11 +15,10 @@ mod tests;
 pub use caller::{Caller, CallerName, MemberList, NodeMembership};
 pub use layer::AuthorizationLayer;
 
+use muster_ca::InvalidCertificate;
 use muster_proto::{rejection::RejectionReason, rights};
 use muster_types::{id::NodeId, node::Role};
 use tonic::{Code, Status};
-
-use crate::ca::InvalidCertificate;
 
 /// Name in the table for a connection that an agent passes on to another agent. Such a connection
 /// is not an RPC.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use muster_core::{command::Command, state::State};
 use muster_proto::v1;
+use muster_raft::replica::current_call;
 use muster_types::{cluster::ClusterSpec, validate, version::Version};
 use tonic::{Response, Status};
 
@@ -22,7 +23,6 @@ use crate::{
         networks,
     },
     handle::Handle,
-    replica::current_call,
     status,
 };
 

@@ -17,17 +17,16 @@ use muster_proto::v1::{
     exec_input::Message,
     node_containers_client::NodeContainersClient,
 };
+use muster_raft::{
+    consensus::Peer,
+    names::NodeNames,
+    platform::connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
+};
 use muster_types::{id::TaskId, node::Node, task::Task, task_state::TaskState};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::{
-    api::events::exec,
-    handle::Handle,
-    names::NodeNames,
-    platform::connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
-    raft::Peer,
-};
+use crate::{api::events::exec, handle::Handle};
 
 /// Maximum time until this manager knows that a task runs, which the leader has already reported to the user.
 const NEWS_MAX: Duration = Duration::from_secs(2);

@@ -10,18 +10,16 @@ use muster_proto::v1::{
     control_client::ControlClient,
     events_server::{Events, EventsServer},
 };
+use muster_raft::{
+    consensus::leadership::Leadership,
+    events::{Position, gap},
+    platform::connect::{self, Connect, SHORT_PING_MAX},
+};
 use muster_types::{id::TaskId, time::Timestamp};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Request, Response, Status};
 
-use crate::{
-    ca,
-    events::{Position, gap},
-    handle::Handle,
-    platform::connect::{self, Connect, SHORT_PING_MAX},
-    raft::leadership::Leadership,
-    status,
-};
+use crate::{handle::Handle, status};
 
 /// Maximum wait for the changes that others have already seen. Without a leader, a reader gets what this
 /// manager knows.
@@ -91,7 +89,7 @@ impl Events for Service {
         &self,
         request: Request<v1::NoteExecRequest>,
     ) -> Result<Response<v1::NoteExecResponse>, Status> {
-        let caller = ca::peer(&request)?;
+        let caller = muster_ca::peer(&request)?;
         let mut request = request.into_inner();
         if caller.raft_id.is_none() {
             let task = request.task_id.parse::<TaskId>().ok();

@@ -5,12 +5,14 @@ use std::{
     sync::Arc,
 };
 
+use muster_ca::{files, registry_credentials, routes};
 use muster_core::{
     admission::change::Change,
     cluster::keys::{self, ExposedKind},
     state::State,
 };
 use muster_proto::v1;
+use muster_raft::replica::current_call;
 use muster_types::{
     consent::{Loss, LossKind},
     file::{FileKind, FilePin, SealedContent, StoredFile},
@@ -19,11 +21,7 @@ use muster_types::{
     trust::KeyId,
 };
 
-use crate::{
-    ca::{files, registry_credentials, routes},
-    handle::Handle,
-    replica::current_call,
-};
+use crate::handle::Handle;
 
 /// A stored value that only a user can replace.
 pub(super) struct UserCredential {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use muster_ca::{SealError, files};
 use muster_core::{
     admission::change::Change, apply, command::Command, rejection::Rejection, state::State,
 };
@@ -27,7 +28,6 @@ use crate::{
         },
         image_declarations::ImageInspector,
     },
-    ca::{SealError, files},
     handle::Handle,
     status,
 };

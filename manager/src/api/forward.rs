@@ -24,6 +24,10 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, request::Parts};
 use http_body_util::{BodyExt, Full, Limited};
 use muster_proto::metadata::{REPEAT_METADATA, REQUEST_ID_METADATA, UNTOUCHED_METADATA};
+use muster_raft::{
+    consensus::{Peer, leadership::Leadership},
+    platform::connect::{self, Connect, SHORT_PING_MAX},
+};
 use muster_types::{id::RequestId, lock::MutexExt};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, body::Body, server::NamedService, transport::Channel};
@@ -33,13 +37,7 @@ use self::{
     body::ForwardedBody,
     origin::{Origin, OriginTrust},
 };
-use crate::{
-    api::authorization::AccessDenied,
-    handle::Handle,
-    platform::connect::{self, Connect, SHORT_PING_MAX},
-    raft::{Peer, leadership::Leadership},
-    status,
-};
+use crate::{api::authorization::AccessDenied, handle::Handle, status};
 
 /// Maximum overhead of gRPC around a request.
 const FRAME_BYTES_MAX: usize = 1 << 10;

@@ -19,6 +19,7 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1::{self, loss_effect, volume_request::Request};
+use muster_raft::names::NodeNames;
 use muster_types::{
     container::ContainerSpec,
     id::{NodeId, ServiceId},
@@ -33,7 +34,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::{handle::Handle, names::NodeNames, status};
+use crate::{handle::Handle, status};
 
 /// Maximum number of requests about images in one check, and the time for their responses. Other images stay unknown.
 const IMAGE_QUERIES_MAX: usize = 1_000;

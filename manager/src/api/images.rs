@@ -23,6 +23,7 @@ use muster_proto::v1::{
     image_data_server::{ImageData, ImageDataServer},
     locate_images_response::Location,
 };
+use muster_raft::platform::connect::Connect;
 use muster_types::{
     cluster_image::{ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
     id::NodeId,
@@ -35,7 +36,6 @@ use crate::{
     api::{RpcResult, Streamed, containers::explained, forward::PassedOn},
     handle::Handle,
     leader::images::{digest, show},
-    platform::connect::Connect,
     status,
 };
 

@@ -13,6 +13,7 @@ use muster_proto::v1::{
     self,
     jobs_server::{self, JobsServer},
 };
+use muster_raft::replica::current_call;
 use muster_types::{
     id::ServiceId,
     lock::MutexExt,
@@ -32,7 +33,6 @@ use crate::{
         handling::{changes, lookup, request::Repetition},
     },
     handle::Handle,
-    replica::current_call,
     status,
 };
 

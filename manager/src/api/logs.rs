@@ -15,6 +15,7 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 use futures_util::{Stream, StreamExt, stream};
 use muster_core::state::State;
 use muster_proto::v1;
+use muster_raft::changes::debounce::Debouncer;
 use muster_types::{
     id::TaskId,
     task::{Slot, Task},
@@ -27,7 +28,6 @@ use tonic::Status;
 use self::merge::{Merge, MergeMode, SilenceNotice};
 pub(crate) use self::scope::LogScope;
 use crate::{
-    changes::debounce::Debouncer,
     dispatcher::log_streams::{CREDIT_MAX, Options},
     handle::Handle,
     streams::stopping,

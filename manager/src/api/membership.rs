@@ -22,7 +22,7 @@ use muster_proto::v1::{
 use muster_types::version::Version;
 use tonic::{Request, Response, Status};
 
-use crate::{api::forward::PassedOn, ca, handle::Handle, status};
+use crate::{api::forward::PassedOn, handle::Handle, status};
 
 /// Maximum size of a request, which consists of a key and a few short strings.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -84,7 +84,7 @@ impl membership_server::Membership for Membership {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Grant>, Status> {
-        let caller = ca::peer(&request)?;
+        let caller = muster_ca::peer(&request)?;
         self.certify(&caller, request.into_inner())
             .await
             .map(Response::new)
@@ -94,7 +94,7 @@ impl membership_server::Membership for Membership {
         &self,
         request: Request<v1::DepartRequest>,
     ) -> Result<Response<v1::DepartResponse>, Status> {
-        let caller = ca::peer(&request)?;
+        let caller = muster_ca::peer(&request)?;
         self.let_go(&caller, request.into_inner().force)
             .await
             .map(Response::new)
@@ -104,7 +104,7 @@ impl membership_server::Membership for Membership {
         &self,
         request: Request<v1::AttachContainerRequest>,
     ) -> Result<Response<v1::AttachContainerResponse>, Status> {
-        let caller = ca::peer(&request)?;
+        let caller = muster_ca::peer(&request)?;
         self.attach(&caller, request.into_inner())
             .await
             .map(Response::new)
@@ -114,7 +114,7 @@ impl membership_server::Membership for Membership {
         &self,
         request: Request<v1::DetachContainerRequest>,
     ) -> Result<Response<v1::DetachContainerResponse>, Status> {
-        let caller = ca::peer(&request)?;
+        let caller = muster_ca::peer(&request)?;
         self.detach(&caller, request.into_inner())
             .await
             .map(Response::new)

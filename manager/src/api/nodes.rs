@@ -12,6 +12,7 @@ use muster_core::{
     volumes::operations::moves,
 };
 use muster_proto::v1;
+use muster_raft::consensus::leadership::Leadership;
 use muster_types::{
     id::NodeId,
     node::{Availability, Node, NodeChange, NodeSpec, NodeState, Role, SystemMemory},
@@ -34,7 +35,6 @@ use crate::{
         Handle,
         managers::{Group, Turn},
     },
-    raft::leadership::Leadership,
     status,
 };
 

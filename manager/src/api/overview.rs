@@ -18,6 +18,13 @@ use muster_proto::{
         task_overview::Phase,
     },
 };
+use muster_raft::{
+    names::NodeNames,
+    platform::{
+        Peer,
+        connect::{self, Connect, SHORT_PING_MAX},
+    },
+};
 use muster_types::{
     file::FileKind,
     id::NodeId,
@@ -41,11 +48,6 @@ use crate::{
         stacks::show,
     },
     handle::Handle,
-    names::NodeNames,
-    platform::{
-        Peer,
-        connect::{self, Connect, SHORT_PING_MAX},
-    },
 };
 
 /// Minimum time between two overviews.

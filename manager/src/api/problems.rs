@@ -7,13 +7,13 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1;
+use muster_raft::names::NodeNames;
 use muster_types::{node::Availability, problem::Problem, runs::ServiceRole, service::STACK_LABEL};
 use tonic::{Response, Status};
 
 use crate::{
     api::{RpcResult, exposed_secrets::ExposedSecrets, host_loss::LossChecks, volumes::VolumesApi},
     handle::Handle,
-    names::NodeNames,
 };
 
 /// Lists the problems of the cluster.

@@ -6,23 +6,23 @@
 
 use std::time::Duration;
 
+use muster_ca::PeerIdentity;
 use muster_proto::v1::{
     self,
     raft_server::{self, RaftServer},
     snapshot_piece::Piece,
 };
-use tokio::time::timeout;
-use tonic::{Request, Response, Status, Streaming};
-
-use crate::{
-    ca::{self, PeerIdentity},
-    handle::Handle,
-    platform::transport::{Call, MESSAGE_BYTES_MAX},
-    raft::{
+use muster_raft::{
+    consensus::{
         grpc::OVERHEAD_BYTES,
         inbox::{Inbox, InboxError},
     },
+    platform::transport::{Call, MESSAGE_BYTES_MAX},
 };
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::handle::Handle;
 
 /// Maximum time between two pieces of a snapshot.
 const PIECE_MAX: Duration = Duration::from_secs(10);
@@ -97,7 +97,7 @@ impl raft_server::Raft for Service {
 
 /// Returns the proved identity of the caller. None in tests whose server requests no certificates.
 fn sender<T>(request: &Request<T>) -> Option<PeerIdentity> {
-    ca::peer(request).ok()
+    muster_ca::peer(request).ok()
 }
 
 async fn next(pieces: &mut Streaming<v1::SnapshotPiece>) -> Result<Option<Piece>, Status> {

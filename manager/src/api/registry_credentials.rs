@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use muster_ca::registry_credentials;
 use muster_core::{command::Command, state::State};
 use muster_proto::{convert, v1};
 use muster_types::{
@@ -14,7 +15,6 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{RpcResult, handling::request::Repetition},
-    ca::registry_credentials,
     handle::Handle,
     status,
 };

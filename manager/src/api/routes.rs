@@ -40,11 +40,10 @@ use crate::{
         RpcResult,
         handling::{changes, request::RequestContext},
     },
-    ca,
     dispatcher::route_table::read_page,
     handle::Handle,
     leader,
-    platform::preflight::Preflight,
+    preflight::Preflight,
     status,
 };
 
@@ -418,7 +417,7 @@ impl routes_server::Routes for RoutesApi {
         let now = self.handle.platform.clock.now();
         let is_forced = request.get_ref().force;
         let bundle = request.into_inner().bundle.unwrap_or_default().bytes;
-        let certificate = ca::routes::read(
+        let certificate = muster_ca::routes::read(
             &self.handle.config.cluster_key,
             &String::from_utf8_lossy(&bundle),
             CertificateIssuer::Own,
@@ -565,7 +564,7 @@ impl routes_server::Routes for RoutesApi {
                 let table = self.handle.route_table(state);
                 let mut local = certificates::needs(state.routing(), &table);
                 local.retain(|_, need| need.issuer == CertificateIssuer::Local);
-                crate::ca::routes::constrain_root(
+                muster_ca::routes::constrain_root(
                     &config.cluster_key,
                     &root,
                     config.cluster_id,

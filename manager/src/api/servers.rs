@@ -1,4 +1,5 @@
-//! The servers of the services Control, Stacks, Routes and Volumes, with the limits of their messages.
+//! Puts all gRPC services of a manager together. The servers of Control, Stacks, Routes and Volumes are here too,
+//! with the limits of their messages.
 
 use std::sync::Arc;
 
@@ -6,7 +7,9 @@ use muster_proto::v1::{
     control_server::ControlServer, routes_server::RoutesServer, stacks_server::StacksServer,
     volumes_server::VolumesServer,
 };
+use muster_raft::platform::connect::Connect;
 use muster_types::stack;
+use tonic::service::Routes;
 
 use crate::{
     api::{
@@ -23,6 +26,33 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 impl Handle {
+    /// Returns all services of this manager. The authorization table must limit the callers of each service.
+    /// Requests that only the leader can carry out are forwarded to it through `connect`.
+    #[must_use]
+    pub fn services(&self, connect: Arc<dyn Connect>) -> Routes {
+        let auditor = self.auditor(Arc::clone(&connect));
+        let (images, blobs) = self.images(Arc::clone(&connect)).servers();
+        Routes::new(self.forward(Arc::clone(&connect), auditor.check_access(self.control())))
+            .add_service(self.forward(Arc::clone(&connect), self.membership()))
+            .add_service(self.forward(Arc::clone(&connect), auditor.check_access(self.volumes())))
+            .add_service(self.forward(Arc::clone(&connect), auditor.check_access(self.stacks())))
+            .add_service(self.forward(Arc::clone(&connect), auditor.check_access(self.routes())))
+            .add_service(auditor.check_access(self.containers(Arc::clone(&connect))))
+            .add_service(auditor.check_access(self.volume_data(Arc::clone(&connect))))
+            .add_service(self.forward(Arc::clone(&connect), auditor.check_access(self.access())))
+            .add_service(self.forward(
+                Arc::clone(&connect),
+                auditor.check_access(self.overview(Arc::clone(&connect))),
+            ))
+            .add_service(auditor.check_access(auditor.server()))
+            .add_service(auditor.check_access(self.events(Arc::clone(&connect))))
+            .add_service(self.forward(Arc::clone(&connect), auditor.check_access(self.jobs())))
+            .add_service(self.forward(connect, auditor.check_access(images)))
+            .add_service(auditor.check_access(blobs))
+            .add_service(self.dispatcher())
+            .add_service(self.raft())
+    }
+
     /// Returns the service for the users of this host, to be served on the local socket.
     #[must_use]
     pub fn control(&self) -> ControlServer<Control> {

@@ -21,6 +21,7 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server};
+use muster_raft::{consensus::proposer, raft_types, replica::current_call};
 use muster_types::{id::RequestId, stack::Stack, version::Version};
 use tonic::{Request, Response, Status};
 
@@ -41,9 +42,6 @@ use crate::{
     },
     handle::Handle,
     leader::ids::RandomIds,
-    raft::proposer,
-    raft_types,
-    replica::current_call,
     status,
 };
 

@@ -34,6 +34,7 @@ use muster_core::{
     volumes::operations::{default_backups, default_backups::DefaultBackup},
 };
 use muster_proto::v1::{self, volumes_server};
+use muster_raft::platform;
 use muster_types::{host_storage::is_path, id::NodeId, validate};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -48,7 +49,7 @@ use crate::{
         },
     },
     handle::Handle,
-    platform, status,
+    status,
 };
 
 /// Maximum wait for a survey in a request that names its volumes. After that, the last reports of the nodes count.

@@ -11,6 +11,7 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1;
+use muster_raft::{changes::debounce::Debouncer, replica::Replica};
 use muster_types::{
     id::{NodeId, ServiceId},
     node::{Node, NodeState, Role},
@@ -33,11 +34,9 @@ use crate::{
             lookup,
         },
     },
-    changes::debounce::Debouncer,
     dispatcher::sessions::ClosedPorts,
     handle::Handle,
     leases::Leases,
-    replica::Replica,
     status,
     streams::stopping,
 };

@@ -1,5 +1,6 @@
 //! Content of secrets and configs for nodes. A node gets only the revisions that its own tasks use.
 
+use muster_ca::files;
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
@@ -9,7 +10,7 @@ use muster_types::{
 use tonic::Status;
 
 use super::filled::TaskValues;
-use crate::{ca::files, dispatcher::Dispatcher, status};
+use crate::{dispatcher::Dispatcher, status};
 
 pub(super) fn fetch(
     dispatcher: &Dispatcher,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_ca::{ClusterKey, files};
 use muster_core::state::State;
 use muster_types::{
     file::{FileKind, FileMount, FilePin, SealedContent},
@@ -14,8 +15,6 @@ use muster_types::{
     },
     task::Task,
 };
-
-use crate::ca::{ClusterKey, files};
 
 /// A task with everything that placeholders can stand for. It is a copy, because the state must not
 /// be locked while content is decrypted.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_ca::PeerIdentity;
 use muster_core::{command::Command, rejection::Rejection, state::State};
 use muster_proto::v1::agent_message::Hello;
 use muster_types::{
@@ -12,7 +13,7 @@ use muster_types::{
 use tonic::Status;
 
 use crate::membership::join_request::outdated_program;
-use crate::{ca::PeerIdentity, membership, status};
+use crate::{membership, status};
 use muster_proto::SETTINGS_GENERATION;
 
 /// Returns the node that may have a session: a member of this cluster that the certificate names.

@@ -1,6 +1,7 @@
 //! Credentials for nodes that pull images. A node gets only the credentials for a task's image,
 //! and only while the task is its own or about to move there.
 
+use muster_ca::registry_credentials;
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
@@ -9,7 +10,7 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::{ca::registry_credentials, dispatcher::Dispatcher};
+use crate::dispatcher::Dispatcher;
 
 pub(super) fn fetch(
     dispatcher: &Dispatcher,

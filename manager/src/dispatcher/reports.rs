@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use muster_core::command::Command;
+use muster_raft::{
+    consensus::proposer,
+    raft_types,
+    replica::{ProposeError, Replica},
+};
 use muster_types::{assignment::TaskReport, id::NodeId};
 use tokio::{
     sync::{mpsc, oneshot},
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
-
-use crate::{
-    raft::proposer,
-    raft_types,
-    replica::{ProposeError, Replica},
-};
 
 /// Maximum submissions that wait. The sessions of further ones are held back.
 const QUEUED_MAX: usize = 1_024;

@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use muster_ca::ClusterKey;
 use muster_core::{
     routing::{self, certificates},
     state::{LogPosition, State},
@@ -26,8 +27,6 @@ use muster_types::{
     },
 };
 use tokio::sync::Notify;
-
-use crate::ca::{self, ClusterKey};
 
 /// Maximum size of the error pages of all services. The table has to fit into one message.
 const ERROR_PAGES_BYTES_MAX: usize = 4 << 20;
@@ -117,7 +116,7 @@ impl RouteTables {
             Some(ServedCertificate {
                 chain: chain.clone(),
                 successor: None,
-                key: SecretString(ca::routes::open(&self.cluster_key, key).ok()?),
+                key: SecretString(muster_ca::routes::open(&self.cluster_key, key).ok()?),
             })
         };
         table.certificates = certificates::served(routing, &table)
@@ -199,7 +198,7 @@ impl RouteTables {
             .file_named(kind, name)
             .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
             .ok_or_else(|| routing::missing_file(kind, name).to_string())?;
-        ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())
+        muster_ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())
     }
 
     /// Returns `None` if the secret is missing, and an empty string if it cannot be a URL.

@@ -23,6 +23,11 @@ use muster_proto::{
     convert::ConvertError,
     v1::{self, agent_message, manager_message::Welcome},
 };
+use muster_raft::{
+    changes::debounce::Debouncer,
+    consensus::leadership::{Leadership, QuorumContact},
+    replica::{ProposeError, Replica},
+};
 use muster_types::{
     assignment::TaskReport,
     endpoint::ClosedPort,
@@ -48,11 +53,8 @@ use super::{
     views::{self, SharedViews},
 };
 use crate::{
-    changes::debounce::Debouncer,
     dispatcher::{Dispatcher, reports::ReportBatcher},
     leases::Leases,
-    raft::leadership::{Leadership, QuorumContact},
-    replica::{ProposeError, Replica},
     status,
     streams::{Streams, stopping},
 };

@@ -19,6 +19,7 @@ use muster_proto::v1::{
     self,
     volume_request::{Expire, HostVolume, Remove, Request, Supersession, Survey},
 };
+use muster_raft::replica::Replica;
 use muster_types::{
     host_storage::HostStorage,
     id::{NodeId, TaskId},
@@ -32,7 +33,6 @@ use tokio::{
 };
 
 use super::sessions::Sessions;
-use crate::replica::Replica;
 
 /// Maximum number of requests that wait for a session. Further callers are held back.
 const REQUESTS_MAX: usize = 16;

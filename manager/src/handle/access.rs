@@ -23,7 +23,6 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Handle;
-use crate::ca;
 
 /// Time for which an unknown token waits. It may be on its way from the leader, and a guess costs as long.
 const UNKNOWN_DELAY: Duration = Duration::from_secs(1);
@@ -198,7 +197,7 @@ impl Handle {
             all.max_by_key(|one| offered.contains(&&access_token::alpn_of(one.digest)[..]))
                 .cloned()
         })?;
-        ca::access::open(&self.config.cluster_key, &stored)
+        muster_ca::access::open(&self.config.cluster_key, &stored)
             .ok()
             .map(Arc::new)
     }

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use muster_raft::{
+    consensus::{election, leadership::Leadership},
+    names::NodeNames,
+};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    handle::Handle,
-    membership::leaderless::LeaderlessReport,
-    names::NodeNames,
-    raft::{election, leadership::Leadership},
-};
+use crate::{handle::Handle, membership::leaderless::LeaderlessReport};
 
 /// Longer than an election takes after its timeout, if a majority is up.
 const ELECTION_MAX: Duration = Duration::from_millis(1_500);

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::rejection::Rejection;
 use muster_proto::convert::ManagerNow;
+use muster_raft::consensus;
 use muster_types::{id::NodeId, version::RaftId};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::Status;
@@ -11,7 +12,7 @@ use tonic::Status;
 use crate::{
     handle::Handle,
     membership::quorum::{self, Managers},
-    raft, status,
+    status,
 };
 
 /// Maximum wait for a node to leave the Raft group. A change of the group takes far less while a
@@ -67,7 +68,7 @@ impl Handle {
     }
 
     /// Returns the members that are managers in the state too. A demoted manager is on its way out.
-    fn staying(&self, group: &raft::members::Group) -> Managers {
+    fn staying(&self, group: &consensus::members::Group) -> Managers {
         let wanted: BTreeSet<RaftId> = self
             .replica
             .read(|state| state.managers().filter_map(|node| node.raft_id).collect());
@@ -111,10 +112,10 @@ impl Handle {
     /// again, its last row counts.
     fn rows<'a>(
         &'a self,
-        group: &'a raft::members::Group,
+        group: &'a consensus::members::Group,
     ) -> impl Iterator<Item = (NodeId, ManagerNow)> + 'a {
         let own = self.config.node_id;
-        let row = move |(raft_id, peer): (&u64, &raft::Peer)| {
+        let row = move |(raft_id, peer): (&u64, &consensus::Peer)| {
             let is_self = peer.node_id == own;
             let matched = group.matched.get(raft_id).copied();
             let lag = if is_self {

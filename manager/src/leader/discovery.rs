@@ -4,7 +4,7 @@
 //! restored on another host, or whose managers have all moved, could not find them otherwise. In a
 //! cluster that was recovered or restored, nodes that are not managers also get a message of the
 //! present incarnation. A manager of an earlier incarnation rejects this message and stops
-//! ([`crate::raft::peer_authorization`]). Without the message, returning managers would elect a
+//! ([`muster_raft::consensus::peer_authorization`]). Without the message, returning managers would elect a
 //! leader of their own, and two clusters with one id would run.
 //!
 //! Only the leader contacts nodes. If all progress is lost, the cost is one round. Each round
@@ -15,15 +15,15 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use muster_core::assign;
 use muster_proto::v1;
+use muster_raft::{
+    consensus::{Peer, members::Members},
+    replica::Replica,
+};
 use muster_types::node::{Node, NodeState};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    leases::Leases,
-    raft::{Peer, members::Members},
-    replica::Replica,
-};
+use crate::leases::Leases;
 
 /// Interval between two rounds. A manager of an earlier incarnation that comes back is notified within
 /// one lease, and so before managers like it could replace any task.

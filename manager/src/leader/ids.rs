@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use muster_core::plan::IdSource;
+use muster_raft::platform::Random;
 use muster_types::id::TaskId;
-
-use crate::platform::Random;
 
 #[derive(Clone, Debug)]
 pub(crate) struct RandomIds(pub(crate) Arc<dyn Random>);

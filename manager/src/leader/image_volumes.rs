@@ -16,6 +16,7 @@ use muster_core::{
     volumes::image_volumes::{self, FailedPin},
 };
 use muster_proto::v1::volume_request::{KeepImageVolumes, Request};
+use muster_raft::replica::Replica;
 use muster_types::{
     id::{NodeId, TaskId},
     validate,
@@ -23,10 +24,7 @@ use muster_types::{
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    dispatcher::{sessions::Sessions, volume_requests::NodeVolumes},
-    replica::Replica,
-};
+use crate::dispatcher::{sessions::Sessions, volume_requests::NodeVolumes};
 
 /// Minimum time between two passes over the services, and the delay after a failure.
 const INTERVAL: Duration = Duration::from_secs(2);

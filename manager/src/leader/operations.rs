@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use muster_ca::ClusterKey;
 use muster_core::{
     cluster::liveness::ClusterView,
     command::OperationCommand,
@@ -23,6 +24,11 @@ use muster_core::{
     volumes::operations::{backups, driver, driver::JobReport, moves, returns},
 };
 use muster_proto::v1::{self, volume_request::Request};
+use muster_raft::{
+    platform::{self, Platform},
+    replica::Replica,
+    storage::backup,
+};
 use muster_types::id::{NodeId, OperationId};
 use tokio::{
     sync::Notify,
@@ -34,14 +40,11 @@ use tokio_util::sync::CancellationToken;
 use self::engine_images::EngineImageCopier;
 use super::{ids::RandomIds, images::show, leases::Leases};
 use crate::{
-    ca::ClusterKey,
     dispatcher::{
         sessions::Sessions,
         volume_requests::{confirm_current, expiry},
     },
-    platform::{self, Platform, preflight::Preflight},
-    replica::Replica,
-    storage::backup,
+    preflight::Preflight,
 };
 
 /// Interval between two rounds while operations are in progress.

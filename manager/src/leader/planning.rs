@@ -19,6 +19,11 @@ use muster_core::{
     rejection::Rejection,
     state::{CommandOutcome, State},
 };
+use muster_raft::{
+    consensus::proposer,
+    raft_types,
+    replica::{ProposeError, Replica},
+};
 use muster_types::{
     id::NodeId,
     node::NodeState,
@@ -26,13 +31,7 @@ use muster_types::{
     version::{Term, Version},
 };
 
-use crate::{
-    leader::ids::RandomIds,
-    leases::Leases,
-    raft::proposer,
-    raft_types,
-    replica::{ProposeError, Replica},
-};
+use crate::{leader::ids::RandomIds, leases::Leases};
 
 /// Maximum number of slots that are planned under the state's lock. This takes some ten
 /// milliseconds.

@@ -10,10 +10,9 @@ use muster_core::{
     command::Command,
     state::{CommandOutcome, State},
 };
+use muster_raft::replica::Replica;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::replica::Replica;
 
 /// Interval between checks, and after a failed proposal. Nodes take minutes to renew, so a further
 /// moment does not matter.

@@ -15,6 +15,7 @@ mod revisions;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
+use muster_ca::{ClusterKey, routes::CertificateError};
 use muster_core::{
     command::RoutingCommand,
     rejection::RoutingError,
@@ -25,6 +26,7 @@ use muster_core::{
     state::{ManagedCertificate, State, StoredCertificate},
 };
 use muster_dns::ZoneClient;
+use muster_raft::{platform::Platform, replica::Replica};
 use muster_types::{dns::DnsZone, file::FileKind, id::NodeId, version::Version};
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -33,11 +35,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ca::{self, ClusterKey, routes::CertificateError},
     dispatcher::{route_table::RouteTables, sessions::Sessions},
     leases::Leases,
-    platform::Platform,
-    replica::Replica,
     status,
 };
 
@@ -86,7 +85,7 @@ pub(crate) async fn local_root(
     ) {
         propose(
             replica,
-            RoutingCommand::CreateRoot(ca::routes::create_root(
+            RoutingCommand::CreateRoot(muster_ca::routes::create_root(
                 cluster_key,
                 cluster,
                 platform.clock.now(),
@@ -254,7 +253,7 @@ impl RouteKeeper {
                 CertificateWork::SignLocally | CertificateWork::SignStandIn => {
                     let root = local_root(&self.replica, cluster_key, &self.platform).await?;
                     let now = self.platform.clock.now();
-                    let signed = ca::routes::sign_locally(cluster_key, &root, &host, now)?;
+                    let signed = muster_ca::routes::sign_locally(cluster_key, &root, &host, now)?;
                     if work == CertificateWork::SignStandIn {
                         row.renew_at = signed.not_before;
                         row.issued = Some(signed);

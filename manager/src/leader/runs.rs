@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use muster_core::{command::Command, services::runs, state::State};
+use muster_raft::{platform::Platform, replica::Replica};
 use muster_types::{
     id::ServiceId,
     lock::MutexExt,
@@ -16,7 +17,7 @@ use muster_types::{
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{leases::Leases, platform::Platform, replica::Replica};
+use crate::leases::Leases;
 
 /// Bounds of the time between two passes. The upper one covers a jump of the clock and the loss of a node.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -9,6 +9,7 @@ use muster_core::{
     cluster::liveness::ClusterView, command::Command, stacks::DeploymentDriver,
     state::CommandOutcome,
 };
+use muster_raft::{platform::Platform, replica::Replica};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
@@ -16,7 +17,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{ids::RandomIds, leases::Leases};
-use crate::{platform::Platform, replica::Replica};
 
 /// Interval between two checks of the steps in progress.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,6 +8,7 @@ use muster_core::{
     command::{Command, OperationCommand, VolumeCommand},
     volumes::operations::default_backups,
 };
+use muster_raft::{platform, replica::Replica};
 use muster_types::id::NodeId;
 use tokio::{
     task::JoinSet,
@@ -15,11 +16,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    dispatcher::{sessions::Sessions, volume_requests::NodeVolumes},
-    platform,
-    replica::Replica,
-};
+use crate::dispatcher::{sessions::Sessions, volume_requests::NodeVolumes};
 
 /// Interval between two checks of the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,49 +1,31 @@
 //! Opens a manager on its directory, or creates a cluster of one manager.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use muster_core::{command::Command, rejection::Rejection, state::CommandOutcome};
+use muster_raft::{
+    consensus::{self, Peer, Settings},
+    platform::{Platform, disk::IfMissing},
+    replica::ProposeError,
+    replication::{Replication, ReplicationConfig},
+    storage::{self, OpenedStorage},
+};
 use muster_types::{
     id::ClusterId,
     node::{NodeSpec, Role},
 };
-use openraft::error::{InitializeError, RaftError};
-use tokio::{
-    sync::{Semaphore, mpsc},
-    task::JoinSet,
-};
+use tokio::{sync::Semaphore, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::{Manager, Start};
-use crate::storage::audit::AuditLog;
 use crate::{
-    ca::bootstrap::Bootstrap,
+    bootstrap::Bootstrap,
     dispatcher::{reports, route_table::RouteTables, sessions::Sessions},
-    events::History,
-    failure::Failure,
     handle::{Config, Handle},
     leader::{self, root_rotation},
     leases::Leases,
     membership::{attempts::Attempts, leaderless::LastCheck},
-    platform::{Platform, clock::Clock, disk::IfMissing},
-    raft::{
-        self, Peer, Raft, election,
-        inbox::{Inbox, Invited, SnapshotInstalls},
-        last_contact::LastContact,
-        leadership,
-        members::Members,
-        network::Network,
-        peer_authorization::PeerAuthorization,
-        proposer::{self, Proposer},
-        read_index::{self, ReadIndex},
-        recent::CachedLog,
-        shared::SharedState,
-        state_clock::StateClock,
-        state_machine::StateMachine,
-    },
-    raft_group::{self, Succession, disk_watch},
-    replica::{ProposeError, Replica},
-    storage::{self, OpenedStorage, compaction, log::AppendedBytes, snapshots::Snapshots},
     streams::Streams,
 };
 
@@ -72,11 +54,13 @@ const FIRST_RAFT_ID: u64 = 1;
 
 impl Manager {
     /// Starts this manager on its directory, which is created or read as `begin` requires.
-    pub async fn open(config: Config, platform: Platform, begin: Start) -> Result<Self, OpenError> {
-        platform
-            .clone()
-            .run(Self::open_within(config, platform, begin))
-            .await
+    pub fn open(
+        config: Config,
+        platform: Platform,
+        begin: Start,
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        let opening = Self::open_within(config, platform.clone(), begin);
+        Box::pin(platform.run(opening))
     }
 
     async fn open_within(
@@ -95,7 +79,7 @@ impl Manager {
             .run(move || Ok(storage::open(&disk, &dir, missing)))
             .await;
         let opened = opened.map_err(|why| OpenError::Failed(why.to_string().into()))??;
-        let settings = raft::config(
+        let settings = consensus::config(
             config.cluster_id.to_string(),
             platform.disk.snapshot_every(),
         );
@@ -103,7 +87,7 @@ impl Manager {
         match manager.settle(begin).await {
             Ok(()) => Ok(manager),
             Err(why) => {
-                let failure = manager.failure.clone();
+                let failure = manager.replication.failure.clone();
                 manager.close().await;
                 Err(failure.get().map_or(why, OpenError::Failed))
             }
@@ -119,12 +103,8 @@ impl Manager {
             // A manager that other managers admitted waits for them, after a restart too.
             Start::Again if self.handle.config.raft_id != FIRST_RAFT_ID => {}
             Start::Again => {
-                if !self
-                    .raft
-                    .is_initialized()
-                    .await
-                    .map_err(|why| OpenError::Failed(why.to_string().into()))?
-                {
+                let is_initialized = self.replication.is_initialized().await;
+                if !is_initialized.map_err(OpenError::Failed)? {
                     return Err(OpenError::Unfinished);
                 }
             }
@@ -155,13 +135,10 @@ impl Manager {
             node_id: *node_id,
             address: advertise_addr.clone(),
         };
-        match self.raft.initialize(BTreeMap::from([(*raft_id, me)])).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(why @ RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                Err(OpenError::Failed(why.to_string().into()))
-            }
-            Err(RaftError::Fatal(why)) => Err(OpenError::Failed(why.to_string().into())),
-        }
+        self.replication
+            .initialize(*raft_id, me)
+            .await
+            .map_err(OpenError::Failed)
     }
 
     async fn create_cluster(&self, bootstrap: Bootstrap) -> Result<(), OpenError> {
@@ -194,180 +171,39 @@ impl Manager {
     }
 }
 
-/// Everything that replicates this manager's copy of the log.
-struct Replication {
-    raft: Raft,
-    network: Network,
-    shared: Arc<SharedState>,
-    snapshots: Arc<Snapshots>,
-    history: History,
-    audit: AuditLog,
-    peers: PeerAuthorization,
-    contact: LastContact,
-    invited: Invited,
-    failure: Failure,
-    appended: AppendedBytes,
-}
-
-async fn replicate(
-    config: &Config,
-    platform: &Platform,
-    settings: Arc<openraft::Config>,
-    opened: OpenedStorage,
-) -> Result<Replication, OpenError> {
-    let failure = opened.log.failure().clone();
-    let appended = opened.log.appended();
-    let snapshots = opened.snapshots;
-    let transport = platform.transport.clone();
-    let dir = platform.disk.history(&storage::dir(&config.data_dir));
-    // It is outside of the manager's directory, which a recovery and a demotion remove.
-    let audit = dir.as_ref().map(|_| {
-        AuditLog::open(
-            config
-                .data_dir
-                .join("audit")
-                .join(config.cluster_id.to_string()),
-        )
-    });
-    let audit = audit
-        .transpose()
-        .map_err(|why| OpenError::Failed(why.to_string().into()))?
-        .unwrap_or_default();
-    let history = History::open(dir).map_err(|why| OpenError::Failed(why.to_string().into()))?;
-    let mut machine = StateMachine::new(snapshots.clone(), history.clone(), failure.clone());
-    machine.attribution.log = audit.clone();
-    machine.attach_key(config.cluster_key.clone());
-    let shared = machine.shared();
-    let peers = PeerAuthorization::new(config.cluster_id, config.raft_id, shared.clone());
-    let contact = LastContact::new(platform.slowdown.clone());
-    let invited = Invited::default();
-    let network = Network {
-        peers: peers.clone(),
-        transport,
-        snapshots: snapshots.clone(),
-        contact: contact.clone(),
-        invited: invited.clone(),
-    };
-    let raft = Raft::new(
-        config.raft_id,
-        settings,
-        network.clone(),
-        CachedLog::new(opened.log),
-        machine,
-    )
-    .await
-    .map_err(|fatal| {
-        OpenError::Failed(failure.get().unwrap_or_else(|| fatal.to_string().into()))
-    })?;
-    Ok(Replication {
-        raft,
-        network,
-        shared,
-        snapshots,
-        history,
-        audit,
-        peers,
-        contact,
-        invited,
-        failure,
-        appended,
-    })
-}
-
 pub(super) async fn start(
     config: Config,
     platform: Platform,
-    settings: Arc<openraft::Config>,
+    settings: Arc<Settings>,
     opened: OpenedStorage,
 ) -> Result<Manager, OpenError> {
-    let store = opened.log.weak_store();
-    let Replication {
-        raft,
-        network,
-        shared,
-        snapshots,
-        history,
-        audit,
-        peers,
-        contact,
-        invited,
-        failure,
-        appended,
-    } = replicate(&config, &platform, settings, opened).await?;
-    let clock: Arc<dyn Clock> = Arc::new(StateClock::new(platform.clock.clone(), shared.clone()));
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
-    let (disk_space, disk_watcher) =
-        disk_watch::new(platform.disk.clone(), config.data_dir.clone(), store);
-    let (leading, leadership, quorum_contact) =
-        leadership::new(raft.clone(), contact.clone(), config.election_timeout);
-    let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);
-    let (read_index, readers) = mpsc::channel(read_index::WAITING_MAX);
-    let replica = Replica::new(
-        shared.clone(),
-        proposals,
-        read_index,
-        leadership.clone(),
-        failure.clone(),
-        disk_space.clone(),
-    );
-    let reading = ReadIndex {
-        raft: raft.clone(),
-        leadership: leadership.clone(),
-        failure: failure.clone(),
-        queue: readers,
+    let replication_config = ReplicationConfig {
+        data_dir: config.data_dir.clone(),
+        cluster_id: config.cluster_id,
+        raft_id: config.raft_id,
+        cluster_key: config.cluster_key.clone(),
+        election_timeout: config.election_timeout,
+        settings,
     };
+    let replication = Replication::start(replication_config, &platform, opened, &mut tasks, &stop)
+        .await
+        .map_err(OpenError::Failed)?;
+    let replica = replication.replica.clone();
     let leases = Leases::new(platform.clock.clone(), platform.slowdown.clone());
     let (reports, batching) = reports::new(replica.clone());
-    let in_flight = Arc::new(Semaphore::new(proposer::IN_FLIGHT_MAX));
-    let members = Members::new(raft.clone(), network, config.election_timeout);
-    let succession = Succession {
-        members: members.clone(),
-        proposals: in_flight.clone(),
-    };
-    let proposer = Proposer {
-        raft: raft.clone(),
-        clock: clock.clone(),
-        queue,
-        leadership,
-        failure: failure.clone(),
-        in_flight,
-    };
-    let following = raft_group::Service {
-        members: members.clone(),
-        replica: replica.clone(),
-        succession: succession.clone(),
-    };
-    let discovery = crate::leader::discovery::Discovery {
-        members: members.clone(),
+    let discovery = leader::discovery::Discovery {
+        members: replication.members.clone(),
         replica: replica.clone(),
         leases: leases.clone(),
     };
     let leader = leader::Service::new(
         replica.clone(),
         leases.clone(),
-        clock,
+        replication.clock.clone(),
         platform.random.clone(),
     );
-    tasks.spawn(platform.run(leading.run(stop.clone())));
-    tasks.spawn(platform.run(compaction::run(
-        raft.clone(),
-        appended,
-        snapshots.clone(),
-        stop.clone(),
-    )));
-    let election = election::Service {
-        timeout: config.election_timeout,
-        shared,
-        raft: raft.clone(),
-        members: members.clone(),
-        contact: contact.clone(),
-        disk_space: disk_space.clone(),
-        random: platform.random.clone(),
-    };
-    tasks.spawn(platform.run(election.run(stop.clone())));
-    tasks.spawn(platform.run(proposer.run(stop.clone())));
-    tasks.spawn(platform.run(reading.run(stop.clone())));
     tasks.spawn(platform.run(batching.run(stop.clone())));
     tasks.spawn(platform.run(root_rotation::run(replica.clone(), stop.clone())));
     let sessions = Sessions::default();
@@ -398,9 +234,7 @@ pub(super) async fn start(
     let operations = Arc::clone(&runner.wake);
     tasks.spawn(platform.run(runner.run(stop.clone())));
     tasks.spawn(platform.run(leader.run(stop.clone())));
-    tasks.spawn(platform.run(following.run(stop.clone())));
     tasks.spawn(platform.run(discovery.run(stop.clone())));
-    tasks.spawn(platform.run(disk_watcher.run(succession.clone(), stop.clone())));
     let route_tables = Arc::new(RouteTables::new(config.cluster_key.clone()));
     let routes = leader::routes::RouteKeeper {
         replica: replica.clone(),
@@ -413,25 +247,15 @@ pub(super) async fn start(
         node: config.node_id,
     };
     tasks.spawn(platform.run(routes.run(stop.clone())));
-    let dismissed = peers.dismissed();
-    let inbox = Inbox {
-        peers,
-        raft: raft.clone(),
-        snapshots,
-        contact,
-        invited,
-        disk_space,
-        installing: SnapshotInstalls::default(),
-        quorum_contact: quorum_contact.clone(),
-    };
+    let dismissed = replication.inbox.peers.dismissed();
     let handle = Handle {
         config,
         platform,
-        inbox,
-        members,
-        succession,
+        inbox: replication.inbox.clone(),
+        members: replication.members.clone(),
+        succession: replication.succession.clone(),
         replica,
-        quorum_contact,
+        quorum_contact: replication.quorum_contact.clone(),
         leases,
         reports,
         sessions,
@@ -439,8 +263,8 @@ pub(super) async fn start(
         node_copies: Arc::default(),
         attempts: Attempts::default(),
         last_check: LastCheck::default(),
-        history,
-        audit,
+        history: replication.history.clone(),
+        audit: replication.audit.clone(),
         deployments,
         operations,
         latest: Arc::default(),
@@ -452,10 +276,9 @@ pub(super) async fn start(
     tasks.spawn(handle.platform.run(loops_of(handle.clone(), stop.clone())));
     Ok(Manager {
         handle,
-        raft,
+        replication,
         tasks,
         stop,
-        failure,
         dismissed,
     })
 }

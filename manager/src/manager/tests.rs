@@ -11,10 +11,17 @@ use std::{
 };
 
 use async_trait::async_trait;
+use muster_ca::ClusterKey;
 use muster_core::{
     command::{Command, CommandEntry},
     formats::LOG_FORMAT,
     state::CommandOutcome,
+};
+use muster_raft::{
+    consensus::{self, Batch, alone::SingleNodeTransport},
+    platform::{Pair, Platform, SnapshotEvery, Store, Write, disk::IfMissing},
+    replica::ProposeError,
+    storage::{self, OpenedStorage, journal::Journal, log::Log, snapshots::Snapshots},
 };
 use muster_types::{
     assignment::TaskReport,
@@ -34,20 +41,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::*;
-use crate::{
-    ca::ClusterKey,
-    handle::Config,
-    manager::open::start,
-    platform::{
-        Platform, SnapshotEvery,
-        disk::IfMissing,
-        preflight::Preflight,
-        store::{Pair, Store, Write},
-    },
-    raft::{self, Batch, alone::SingleNodeTransport},
-    replica::ProposeError,
-    storage::{self, OpenedStorage, journal::Journal, log::Log, snapshots::Snapshots},
-};
+use crate::{handle::Config, manager::open::start, preflight::Preflight};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -173,7 +167,7 @@ async fn a_failed_sync_stops_the_manager_and_acknowledges_nothing_more() {
     let manager = start(
         config(dir.path()),
         host(),
-        raft::config("c".into(), SnapshotEvery::default()),
+        consensus::config("c".into(), SnapshotEvery::default()),
         OpenedStorage { log, snapshots },
     )
     .await
@@ -237,16 +231,17 @@ async fn an_init_cut_short_is_completed_by_the_next_one() {
     let manager = start(
         config(dir.path()),
         host(),
-        raft::config("c".into(), SnapshotEvery::default()),
+        consensus::config("c".into(), SnapshotEvery::default()),
         opened,
     )
     .await
     .unwrap();
-    let me = raft::Peer {
+    let me = consensus::Peer {
         node_id: NodeId::from_bits(2),
         address: "127.0.0.1:7377".into(),
     };
     manager
+        .replication
         .raft
         .initialize(std::collections::BTreeMap::from([(1, me)]))
         .await
@@ -279,6 +274,7 @@ async fn an_entry_of_a_newer_format_stops_the_manager() {
         command: command(),
     };
     manager
+        .replication
         .raft
         .client_write(Batch::new(vec![newer]))
         .await
@@ -302,7 +298,7 @@ async fn an_entry_of_a_newer_format_stops_the_manager() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_cut_behind_a_snapshot_brings_back_the_same_state() {
     let dir = TempDir::new().unwrap();
-    let mut settings = (*raft::config("c".into(), SnapshotEvery::default())).clone();
+    let mut settings = (*consensus::config("c".into(), SnapshotEvery::default())).clone();
     settings.snapshot_policy = openraft::SnapshotPolicy::LogsSinceLast(10);
     let opened = open_store(dir.path(), IfMissing::Create);
     let manager = start(config(dir.path()), host(), Arc::new(settings), opened)
@@ -310,7 +306,7 @@ async fn a_log_cut_behind_a_snapshot_brings_back_the_same_state() {
         .unwrap();
     manager.settle(new_cluster()).await.unwrap();
     let replica = manager.handle().replica().clone();
-    let metrics = manager.raft.data_metrics();
+    let metrics = manager.replication.raft.data_metrics();
     let cut = async {
         while metrics
             .borrow()

@@ -7,9 +7,8 @@
 
 use std::{io, time::Duration};
 
+use muster_raft::platform::Network;
 use tokio::{io::AsyncReadExt, time::timeout};
-
-use crate::platform::Network;
 
 /// Maximum time from the first packet to the last byte: three times the cost of a lost packet.
 const REACH_MAX: Duration = Duration::from_secs(4);
@@ -48,10 +47,10 @@ pub async fn check(
 
 #[cfg(test)]
 mod tests {
+    use muster_raft::platform::network::HostNetwork;
     use tokio::{io::AsyncWriteExt, net::TcpListener};
 
     use super::*;
-    use crate::platform::network::HostNetwork;
 
     async fn said(word: &'static [u8]) -> Result<(), ReachabilityError> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();

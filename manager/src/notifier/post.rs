@@ -11,7 +11,7 @@ use muster_types::{
 };
 
 use super::message::{ClusterLabel, WebhookMessage, cut};
-use crate::{ca, handle::Handle};
+use crate::handle::Handle;
 
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of text and problems in JSON, for each attempt. ntfy turns over 4,096 bytes into an attachment, and Discord
@@ -42,7 +42,7 @@ pub(crate) fn url(handle: &Handle, webhook: &Webhook) -> Result<reqwest::Url, St
     let name = &webhook.url_secret;
     let content = handle.replica.read(|state| {
         let file = state.file_named(FileKind::Secret, name)?;
-        ca::files::open(
+        muster_ca::files::open(
             &handle.config.cluster_key,
             file.newest_pin(),
             file.revisions.get(&file.newest())?,
@@ -72,7 +72,7 @@ pub(crate) async fn post(
     webhook: &Webhook,
     due: &mut Notification,
 ) -> Result<(), PostFailure> {
-    let client = ca::https::client("")
+    let client = muster_ca::https::client("")
         .timeout(POST_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none())
         .build();
@@ -114,7 +114,7 @@ pub(crate) async fn post(
 async fn rejection(mut response: reqwest::Response, url: &reqwest::Url) -> PostFailure {
     let status = response.status();
     let default = (status == StatusCode::TOO_MANY_REQUESTS).then_some(RATE_LIMIT_DELAY);
-    let retry_after = ca::https::retry_after(response.headers())
+    let retry_after = muster_ca::https::retry_after(response.headers())
         .or(default)
         .unwrap_or_default()
         .min(RETRY_AFTER_MAX);

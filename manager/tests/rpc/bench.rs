@@ -7,20 +7,19 @@ use std::{
 };
 
 use async_trait::async_trait;
+use muster_ca::{ClusterKey, NodeKey, PeerIdentity};
 use muster_core::{formats::LOG_FORMAT, state::CommandOutcome};
-use muster_manager::{
-    Config, Handle, Manager, Platform, Start,
-    ca::{ClusterKey, NodeKey, PeerIdentity, bootstrap},
-    platform::{
-        clock::{Clock, WallClock},
-        preflight::Preflight,
-        random::HostRandom,
-    },
-    raft::alone::SingleNodeTransport,
-};
+use muster_manager::{Config, Handle, Manager, Platform, Start, bootstrap, preflight::Preflight};
 use muster_proto::v1::{
     self, control_client::ControlClient, dispatcher_client::DispatcherClient,
     membership_client::MembershipClient, stacks_client::StacksClient,
+};
+use muster_raft::{
+    consensus::alone::SingleNodeTransport,
+    platform::{
+        clock::{Clock, WallClock},
+        random::HostRandom,
+    },
 };
 use muster_types::{
     as_written::AsWritten,

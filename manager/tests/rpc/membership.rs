@@ -1,16 +1,14 @@
 //! Hosts that become nodes, stay nodes and leave.
 
+use muster_ca::NodeKey;
 use muster_core::{
     command::{Command, OtherTokens},
     formats::LOG_FORMAT,
     state::State,
 };
-use muster_manager::{
-    ca::NodeKey,
-    membership::JOIN_PROTOCOL,
-    platform::clock::{Clock, WallClock},
-};
+use muster_manager::membership::JOIN_PROTOCOL;
 use muster_proto::v1;
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::{
     id::{NodeId, TokenId},
     node::{Availability, Role},

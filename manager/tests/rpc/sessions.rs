@@ -1,7 +1,7 @@
 //! Messages between agents and the dispatcher.
 
 use expect_test::expect;
-use muster_manager::ca::PeerIdentity;
+use muster_ca::PeerIdentity;
 use muster_proto::v1::{
     self,
     agent_message::{Hello, Message as Said, Reports},

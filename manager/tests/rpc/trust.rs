@@ -1,7 +1,7 @@
 //! Join tokens, the root certificate and its rotation, backups.
 
-use muster_manager::{ca, storage::backup};
 use muster_proto::{join_token::JoinToken, v1};
+use muster_raft::storage::backup;
 use muster_types::{id::NodeId, node::Role};
 use tonic::{Code, Status};
 
@@ -243,7 +243,7 @@ async fn a_rotation_completes_once_every_node_has_shown_a_certificate_of_the_new
         (None, 1)
     );
     assert_eq!(
-        ca::digest(&finished.roots_pem[0])
+        muster_ca::digest(&finished.roots_pem[0])
             .expect("a root")
             .to_string(),
         finished.root_digest

@@ -9,20 +9,20 @@ use std::{
 };
 
 use async_trait::async_trait;
+use muster_ca::{ClusterKey, PeerIdentity};
 use muster_core::{
     command::Command,
     state::{CommandOutcome, State, snapshot::Snapshot},
 };
 use muster_manager::{
-    Bootstrap, Config, Handle, Manager, Platform, RunError, Start,
-    api::authorization::Caller,
-    ca::{ClusterKey, PeerIdentity},
-    platform::{SnapshotEvery, connect::Connect, preflight::Preflight},
+    Bootstrap, Config, Handle, Manager, Platform, RunError, Start, api::authorization::Caller,
+    preflight::Preflight,
 };
 use muster_proto::v1::{
     self, control_client::ControlClient, dispatcher_client::DispatcherClient,
     membership_client::MembershipClient,
 };
+use muster_raft::platform::{SnapshotEvery, connect::Connect};
 use muster_types::{
     as_written::AsWritten,
     cluster::ClusterSpec,

@@ -10,9 +10,9 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use muster_manager::{
-    StorageError,
-    platform::{Commits, Disk, Durable, Files, IfMissing, SnapshotEvery, Space, Store},
+use muster_manager::StorageError;
+use muster_raft::platform::{
+    Commits, Disk, Durable, Files, IfMissing, SnapshotEvery, Space, Store,
 };
 
 #[derive(Default)]

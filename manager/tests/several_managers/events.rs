@@ -6,8 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use muster_manager::{Start, platform::SnapshotEvery};
+use muster_manager::Start;
 use muster_proto::v1::{self, events_client::EventsClient};
+use muster_raft::platform::SnapshotEvery;
 use tonic::{Status, Streaming, transport::Channel};
 
 use crate::bench::{Bench, TestManager, service, soon};

@@ -5,7 +5,8 @@ use muster_core::{
     command::Command,
     formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
 };
-use muster_manager::{Start, replica::ProposeError};
+use muster_manager::Start;
+use muster_raft::replica::ProposeError;
 
 use crate::bench::{Bench, certify, service, soon};
 

@@ -3,10 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use muster_core::{command::Command, state::CommandOutcome};
-use muster_manager::{
-    Manager, OpenError, Platform, RunError, Start, StorageError,
-    raft::peer_authorization::Dismissal,
-};
+use muster_manager::{Manager, OpenError, Platform, RunError, Start, StorageError};
+use muster_raft::consensus::peer_authorization::Dismissal;
 use muster_types::node::Role;
 
 use crate::bench::{Bench, node, service, soon};
@@ -174,7 +172,7 @@ async fn a_manager_whose_directory_was_wiped_cannot_vote_as_its_former_self() {
         ..config
     };
     let platform = Platform::of_host(std::sync::Arc::new(
-        muster_manager::raft::alone::SingleNodeTransport,
+        muster_raft::consensus::alone::SingleNodeTransport,
     ));
     let rejected = Manager::open(config, platform, Start::Again)
         .await

@@ -8,14 +8,14 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use muster_manager::{
+use muster_proto::v1;
+use muster_raft::{
+    consensus::{Peer, grpc::Grpc},
     platform::{
         connect::{Connect, Stream},
         transport::{Call, Chunks, Target, Transport, TransportError},
     },
-    raft::{Peer, grpc::Grpc},
 };
-use muster_proto::v1;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
     net::TcpStream,

@@ -3,7 +3,8 @@
 
 use std::{env, fs, path::PathBuf};
 
-use muster_manager::{Start, platform::SnapshotEvery};
+use muster_manager::Start;
+use muster_raft::platform::SnapshotEvery;
 
 use crate::bench::{Bench, TestManager, service_of};
 

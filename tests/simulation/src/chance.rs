@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use muster_manager::platform::Random;
+use muster_raft::platform::Random;
 
 /// Increment of SplitMix64.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -7,7 +7,8 @@ use std::{
 };
 
 use muster_core::{command::Command, state::CommandOutcome};
-use muster_manager::{Handle, replica::ProposeError};
+use muster_manager::Handle;
+use muster_raft::replica::ProposeError;
 use muster_types::{
     as_written::AsWritten,
     container::ContainerSpec,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use muster_manager::platform::clock::Clock;
+use muster_raft::platform::clock::Clock;
 use muster_types::time::Timestamp;
 use tokio::time::Instant;
 

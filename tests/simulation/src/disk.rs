@@ -15,9 +15,9 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use muster_manager::{
-    StorageError,
-    platform::{self, Commits, Disk, Durable, Files, IfMissing, SnapshotEvery, Space, Store},
+use muster_manager::StorageError;
+use muster_raft::platform::{
+    self, Commits, Disk, Durable, Files, IfMissing, SnapshotEvery, Space, Store,
 };
 use muster_types::lock::MutexExt;
 use tokio::{sync::mpsc, time::sleep};

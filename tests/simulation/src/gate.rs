@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use muster_manager::platform::TaskGate;
+use muster_raft::platform::TaskGate;
 use muster_types::lock::MutexExt;
 
 #[derive(Debug, Default)]

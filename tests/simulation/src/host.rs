@@ -9,11 +9,9 @@ use std::{
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use muster_manager::{
-    Config, Handle, Manager, Platform, Start,
-    ca::ClusterKey,
-    platform::{self, clock::Clock, connect::Stream, preflight::Preflight},
-};
+use muster_ca::ClusterKey;
+use muster_manager::{Config, Handle, Manager, Platform, Start, preflight::Preflight};
+use muster_raft::platform::{self, clock::Clock, connect::Stream};
 use muster_types::{
     election_timeout::ElectionTimeout,
     endpoint::Protocol,
@@ -205,7 +203,7 @@ impl Host {
             network: Arc::new(NoNewcomers),
             disk: Arc::new(disk.clone()),
             gate: Some(process.clone()),
-            slowdown: muster_manager::platform::Slowdown::default(),
+            slowdown: muster_raft::platform::Slowdown::default(),
         };
         let stop = CancellationToken::new();
         let life = ProcessInstance {

@@ -14,10 +14,10 @@ pub mod volumes;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use muster_manager::{
-    Handle,
+use muster_manager::Handle;
+use muster_raft::{
+    consensus::promise::{self, Promise},
     platform::Store,
-    raft::promise::{self, Promise},
 };
 use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{sync::watch, time::Instant};

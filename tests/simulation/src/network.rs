@@ -9,13 +9,13 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use muster_manager::{
-    Platform,
-    platform::transport::{Call, Chunks, Target, Transport, TransportError},
-    raft::{
+use muster_manager::Platform;
+use muster_raft::{
+    consensus::{
         inbox::{Inbox, InboxError},
         promise::{self, Promise},
     },
+    platform::transport::{Call, Chunks, Target, Transport, TransportError},
 };
 use muster_types::lock::MutexExt;
 use tokio::{

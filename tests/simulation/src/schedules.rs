@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use muster_core::command::Command;
-use muster_manager::platform::clock::Clock;
+use muster_raft::platform::clock::Clock;
 use muster_types::{
     assignment::TaskReport,
     id::{ServiceId, TaskId},

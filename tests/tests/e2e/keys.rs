@@ -158,7 +158,7 @@ fn an_admin_token_that_is_removed_during_a_rotation_has_no_current_key() {
     laptop.until("admin backup-store backup nas");
     laptop.ok("restic -r store/cluster -p password dump latest /dump >dump");
     let dump = std::fs::read(laptop.home().join("dump")).expect("a file");
-    let backup = muster_manager::storage::backup::read(&dump).expect("a backup");
+    let backup = muster_raft::storage::backup::read(&dump).expect("a backup");
     assert_eq!(backup.state.keys().later.len(), 2);
 }
 
@@ -281,7 +281,7 @@ fn a_host_was_stolen() {
             "restic -r store/{arguments} dump latest /dump >dump"
         ));
         let dump = std::fs::read(laptop.home().join("dump")).expect("a file");
-        muster_manager::storage::backup::read(&dump).expect("a backup")
+        muster_raft::storage::backup::read(&dump).expect("a backup")
     };
     let before = keys("cluster -p old");
     let after = keys("keys-2-*/cluster -p new");

@@ -3,11 +3,11 @@
 
 use std::{fs, net::TcpListener, path::Path};
 
+use muster_ca::{Credentials, ExpectedPeer, IdentityKeeper};
 use muster_lab::{
     hosts::{self, Hosts},
     require, wait,
 };
-use muster_manager::ca::{Credentials, ExpectedPeer, IdentityKeeper};
 use muster_proto::v1::dispatcher_client::DispatcherClient;
 use muster_tests::{
     binary,

@@ -18,7 +18,7 @@ use std::{future::pending, net::SocketAddr, sync::Arc};
 use anyhow::Context;
 use exposition::Exposition;
 use muster_core::state::State;
-use muster_manager::platform::{Platform, Space};
+use muster_raft::platform::{Platform, Space};
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

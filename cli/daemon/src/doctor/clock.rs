@@ -2,8 +2,8 @@
 
 use std::{path::Path, process::Stdio};
 
-use muster_manager::platform::clock::{Clock, WallClock};
 use muster_proto::v1::{Finding, HostCheck, Severity};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::time::Timestamp;
 use tokio::process::Command;
 

@@ -7,12 +7,10 @@ use futures_util::{
     FutureExt,
     future::{join_all, select_ok},
 };
-use muster_manager::{
-    ca::{DialError, ExpectedPeer, IdentityKeeper},
-    platform::clock::{Clock, WallClock},
-};
+use muster_ca::{DialError, ExpectedPeer, IdentityKeeper};
 use muster_network::plumbing;
 use muster_proto::v1::{self, Finding, HostCheck, Severity, node_doctor_client::NodeDoctorClient};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::{node::PORT_DEFAULT, parse, show};
 use tokio::{
     net::{TcpStream, lookup_host},

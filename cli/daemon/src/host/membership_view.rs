@@ -2,7 +2,8 @@
 //! containers.
 
 use anyhow::Context;
-use muster_manager::{ca::Credentials, raft::peer_authorization::Dismissal};
+use muster_ca::Credentials;
+use muster_raft::consensus::peer_authorization::Dismissal;
 use muster_types::{node::NodeOrders, version::RaftId};
 use tokio::sync::watch;
 

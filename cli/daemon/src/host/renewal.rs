@@ -7,12 +7,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use muster_ca::NodeKey;
 use muster_core::formats::LOG_FORMAT;
-use muster_manager::{
-    ca::{self, NodeKey},
-    raft::peer_authorization::Dismissal,
-};
 use muster_proto::{rejection::RejectionReason, v1};
+use muster_raft::consensus::peer_authorization::Dismissal;
 use muster_types::{id::NodeId, node::Role, time::Timestamp, version::RaftId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +53,7 @@ fn due(membership: &mut MembershipView, now: Timestamp) -> RenewalDue {
         .as_ref()
         .is_some_and(|orders| {
             orders.role != membership.record.role
-                || orders.roots_digest != ca::digests(&membership.credentials.ca_pem)
+                || orders.roots_digest != muster_ca::digests(&membership.credentials.ca_pem)
                 || orders.show_certificate
         });
     if ordered || membership.record.raft_id != membership.serving {
@@ -181,7 +179,7 @@ async fn renew(
             .record
             .cluster_key()
             .iter()
-            .flat_map(ca::ClusterKey::later_ids)
+            .flat_map(muster_ca::ClusterKey::later_ids)
             .map(|id| id.0)
             .collect(),
     };
@@ -219,10 +217,8 @@ async fn renew(
 
 #[cfg(test)]
 mod tests {
-    use muster_manager::{
-        api::authorization::AccessDenied,
-        ca::{Authority, CertifiedRole, IdentityKeeper},
-    };
+    use muster_ca::{Authority, CertifiedRole, IdentityKeeper};
+    use muster_manager::api::authorization::AccessDenied;
     use muster_types::id::ClusterId;
 
     use super::*;
@@ -231,7 +227,7 @@ mod tests {
         settings::Settings,
         transport::managers::Managers,
     };
-    use muster_manager::ca::Credentials;
+    use muster_ca::Credentials;
     use muster_types::node::NodeOrders;
 
     /// Returns the view of a worker that knows managers at these addresses.
@@ -252,7 +248,7 @@ mod tests {
         let keeper = IdentityKeeper::new(credentials.clone()).unwrap();
         let orders = NodeOrders {
             role: Role::Worker,
-            roots_digest: ca::digests(&credentials.ca_pem),
+            roots_digest: muster_ca::digests(&credentials.ca_pem),
             managers: Vec::new(),
             show_certificate: false,
             removed: Vec::new(),

@@ -1,12 +1,10 @@
 //! Clusters that begin on this host: a new one, or one that continues from a backup. A failure
 //! leaves nothing behind.
 
-use muster_manager::{
-    Start as Beginning,
-    ca::{ClusterKey, NodeKey, bootstrap, unlock},
-    membership::recovery::RecoveredCluster,
-    platform::random::HostRandom,
-    storage::backup::Backup,
+use muster_ca::{ClusterKey, NodeKey, unlock};
+use muster_manager::{Start as Beginning, bootstrap};
+use muster_raft::{
+    platform::random::HostRandom, recovery::RecoveredCluster, storage::backup::Backup,
 };
 use muster_types::{
     cluster::ClusterSpec,

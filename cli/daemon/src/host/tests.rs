@@ -2,7 +2,7 @@
 
 use std::{fs, net::SocketAddr, path::Path, pin::pin, time::Duration};
 
-use muster_manager::ca::NodeKey;
+use muster_ca::NodeKey;
 use muster_proto::{
     join_token::JoinToken,
     unlock_key::UnlockKey,

@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use muster_manager::ca::{ClusterKey, Credentials, IdentityKeeper};
+use muster_ca::{ClusterKey, Credentials, IdentityKeeper};
 use muster_proto::v1;
 use muster_types::{
     id::{ClusterId, NodeId},
@@ -289,7 +289,7 @@ fn from_hex(text: &str) -> anyhow::Result<Vec<u8>> {
 mod tests {
     use std::{os::unix::fs::PermissionsExt, time::Duration};
 
-    use muster_manager::ca::{Authority, CertifiedRole, NodeKey};
+    use muster_ca::{Authority, CertifiedRole, NodeKey};
 
     use super::*;
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_manager::ca::IdentityKeeper;
+use muster_ca::IdentityKeeper;
 use muster_types::lock::MutexExt;
 
 use crate::{identity::record::Record, storage::data_dir};

@@ -7,7 +7,7 @@ use muster_agent::{
     executor::{Executor, Identity},
     ingress::{SocketName, Sockets, process},
 };
-use muster_manager::ca::IdentityKeeper;
+use muster_ca::IdentityKeeper;
 use tokio::net::TcpListener;
 
 use super::environment::{MemberEnvironment, hostname};

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{anyhow, bail};
 use muster_agent::executor::{Executor, ExecutorError, UnmanagedContainer};
-use muster_manager::ca::IdentityKeeper;
+use muster_ca::IdentityKeeper;
 use muster_network::plumbing::{self, NameRedirect, ResolverPorts};
 use muster_proto::v1;
 use muster_types::{

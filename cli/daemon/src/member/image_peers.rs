@@ -4,7 +4,7 @@ use std::io;
 
 use async_trait::async_trait;
 use muster_agent::ImagePeers;
-use muster_manager::ca::{ExpectedPeer, IdentityKeeper};
+use muster_ca::{ExpectedPeer, IdentityKeeper};
 use muster_proto::v1;
 use muster_types::id::NodeId;
 use tonic::transport::Channel;

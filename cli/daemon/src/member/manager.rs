@@ -3,15 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use muster_manager::{
-    Manager, RunError, Start as Beginning,
-    ca::{IdentityKeeper, NodeKey},
-    platform::{Platform, connect::Connect},
-    raft::grpc::Grpc,
-};
+use muster_ca::{IdentityKeeper, NodeKey};
+use muster_manager::{Manager, RunError, Start as Beginning};
+use muster_raft::{consensus::grpc::Grpc, platform::Platform};
 use muster_types::version::RaftId;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tower::util::BoxCloneSyncService;
 
 use super::environment::MemberEnvironment;
@@ -85,37 +81,9 @@ pub(super) async fn run_until_shutdown(
     }
 }
 
-/// Returns the services of the manager. The authorization table limits the callers of each service.
-/// Requests that only the leader can carry out are forwarded to the leader.
+/// Returns the services of the manager, which reach other nodes with the identity of `keeper`.
 pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper) -> HttpService {
-    let connect: Arc<dyn Connect> = Arc::new(TlsDialer::new(keeper.clone()));
-    let auditor = manager.auditor(Arc::clone(&connect));
-    let (images, blobs) = manager.images(Arc::clone(&connect)).servers();
-    let routes = Routes::new(manager.forward(
-        Arc::clone(&connect),
-        auditor.check_access(manager.control()),
-    ))
-    .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
-    .add_service(manager.forward(
-        Arc::clone(&connect),
-        auditor.check_access(manager.volumes()),
-    ))
-    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.stacks())))
-    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.routes())))
-    .add_service(auditor.check_access(manager.containers(Arc::clone(&connect))))
-    .add_service(auditor.check_access(manager.volume_data(Arc::clone(&connect))))
-    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.access())))
-    .add_service(manager.forward(
-        Arc::clone(&connect),
-        auditor.check_access(manager.overview(Arc::clone(&connect))),
-    ))
-    .add_service(auditor.check_access(auditor.server()))
-    .add_service(auditor.check_access(manager.events(Arc::clone(&connect))))
-    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.jobs())))
-    .add_service(manager.forward(connect, auditor.check_access(images)))
-    .add_service(auditor.check_access(blobs))
-    .add_service(manager.dispatcher())
-    .add_service(manager.raft());
+    let routes = manager.services(Arc::new(TlsDialer::new(keeper.clone())));
     BoxCloneSyncService::new(routes.prepare())
 }
 

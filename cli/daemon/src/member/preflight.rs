@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use muster_agent::{NodeImageStore, executor::Executor};
-use muster_manager::platform::preflight::Preflight;
+use muster_manager::preflight::Preflight;
 use muster_proto::v1;
 use muster_types::{
     container::ContainerSpec,

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use muster_manager::{
-    ca::{Alpn, ExpectedPeer, IdentityKeeper, PeerIdentity},
+use muster_ca::{Alpn, ExpectedPeer, IdentityKeeper, PeerIdentity};
+use muster_proto::v1::{self, node_doctor_server::NodeDoctor};
+use muster_raft::{
     platform::clock::{Clock, WallClock},
     replica::Replica,
 };
-use muster_proto::v1::{self, node_doctor_server::NodeDoctor};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 

@@ -7,7 +7,7 @@
 
 use anyhow::{Context, anyhow};
 use muster_core::{cluster::recovery::Survivor, rejection::Rejection};
-use muster_manager::membership::recovery::{self, RecoveredCluster, RecoveryError};
+use muster_raft::recovery::{self, RecoveredCluster, RecoveryError};
 
 use crate::{
     identity::record::{Record, RecoveryIdentity},

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt};
 use muster_agent::{Caller, Containers, NodeImageStore};
-use muster_manager::ca::{IdentityKeeper, PeerIdentity};
+use muster_ca::{IdentityKeeper, PeerIdentity};
 use muster_proto::v1::{
     self,
     node_containers_server::NodeContainersServer,

@@ -5,11 +5,9 @@ use std::{io, num::NonZeroUsize, path::PathBuf, sync::Arc};
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
-use muster_manager::{
-    ca::{Alpn, DialError, NETWORK_PREFACE, PresentedCertificate},
-    platform::clock::{Clock, WallClock},
-};
+use muster_ca::{Alpn, DialError, NETWORK_PREFACE, PresentedCertificate};
 use muster_network::{LinkAcceptor, LinkConnector, TlsLink};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::id::NodeId;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 

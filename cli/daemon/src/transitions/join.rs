@@ -5,11 +5,9 @@
 //! rejected join leaves nothing behind, unless an earlier attempt may have succeeded.
 
 use anyhow::bail;
+use muster_ca::{NodeKey, dial_pinned};
 use muster_core::formats::LOG_FORMAT;
-use muster_manager::{
-    ca::{NodeKey, dial_pinned},
-    membership::JOIN_PROTOCOL,
-};
+use muster_manager::membership::JOIN_PROTOCOL;
 use muster_proto::{
     join_token::JoinToken,
     metadata::{NOT_AS_SUCH_METADATA, UNTOUCHED_METADATA},

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::{anyhow, bail};
 use muster_agent::executor::Executor;
-use muster_manager::ca::IdentityKeeper;
+use muster_ca::IdentityKeeper;
 use muster_proto::{rejection::RejectionReason, v1};
 use muster_types::{id::NodeId, node::Role, show::counted, task_state::DesiredState};
 use tracing::{debug, warn};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use muster_manager::replica::ProposeError;
+use muster_raft::replica::ProposeError;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{member::Member, transitions::force::Force};

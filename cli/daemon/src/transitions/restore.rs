@@ -6,17 +6,18 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use muster_ca::{IdentityKeeper, NodeKey};
 use muster_core::{cluster::recovery::Survivor, state::State};
-use muster_manager::{
-    ca::{IdentityKeeper, NodeKey, bootstrap},
-    membership::recovery::{
+use muster_manager::bootstrap;
+use muster_proto::v1;
+use muster_raft::{
+    platform::network::HostNetwork,
+    recovery::{
         self, RecoveredCluster,
         alive::{self, ProbeReport},
     },
-    platform::network::HostNetwork,
     storage::backup::{self, Backup},
 };
-use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, time::Timestamp};
 use tokio::net::TcpListener;
 

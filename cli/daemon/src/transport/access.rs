@@ -15,15 +15,13 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use muster_manager::{
-    api::{
-        audit::{Auditor, UNKNOWN_CALLER},
-        authorization::{self, Caller, CallerName},
-    },
-    ca::IdentityKeeper,
-    platform::connect::Stream,
+use muster_ca::IdentityKeeper;
+use muster_manager::api::{
+    audit::{Auditor, UNKNOWN_CALLER},
+    authorization::{self, Caller, CallerName},
 };
 use muster_proto::{access_token::PrintedToken, rights};
+use muster_raft::platform::connect::Stream;
 use muster_types::{
     access::{AccessToken, TokenKind},
     audit::AuditedCall,

@@ -7,10 +7,8 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use muster_manager::{
-    membership::{self, reachability},
-    platform::network::HostNetwork,
-};
+use muster_manager::membership::{self, reachability};
+use muster_raft::platform::network::HostNetwork;
 use tokio::{
     net::TcpListener,
     time::{Instant, sleep},

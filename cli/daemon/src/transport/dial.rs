@@ -12,10 +12,10 @@ use std::{
 
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use muster_agent::dial::{Dial, DialNode, IdleGrace, Stream};
-use muster_manager::{
-    ca::{Alpn, DialError, ExpectedPeer, IdentityKeeper},
+use muster_ca::{Alpn, DialError, ExpectedPeer, IdentityKeeper};
+use muster_raft::{
+    consensus::Peer,
     platform::connect::{self, Connect},
-    raft::Peer,
 };
 use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{net::TcpStream, sync::Semaphore};

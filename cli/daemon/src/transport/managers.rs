@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use muster_manager::ca::{DialError, ExpectedPeer, IdentityKeeper};
+use muster_ca::{DialError, ExpectedPeer, IdentityKeeper};
 use muster_proto::{
     metadata::{LEADER_METADATA, NO_MANAGER_METADATA},
     rejection::RejectionReason,

@@ -28,11 +28,9 @@ use std::{
 
 use futures_util::{StreamExt, stream::BoxStream};
 use muster_agent::dial::{IdleGrace, Stream};
-use muster_manager::{
-    api::authorization::{AuthorizationLayer, MemberList},
-    ca::{IdentityKeeper, PresentedCertificate},
-    platform::clock::{Clock, WallClock},
-};
+use muster_ca::{IdentityKeeper, PresentedCertificate};
+use muster_manager::api::authorization::{AuthorizationLayer, MemberList};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::{id::NodeId, lock::MutexExt};
 use rejection_log::RejectionLog;
 use tokio::{

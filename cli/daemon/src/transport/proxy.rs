@@ -12,12 +12,13 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use muster_ca::PeerIdentity;
 use muster_manager::api::authorization::{MemberList, NodeMembership};
-use muster_manager::{ca::PeerIdentity, replica::Replica};
 use muster_proto::{
     metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA, UNTOUCHED_METADATA},
     rejection::RejectionReason,
 };
+use muster_raft::replica::Replica;
 use muster_types::{
     id::NodeId,
     node::{NodeOrders, Role},

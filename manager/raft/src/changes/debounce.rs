@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::changes::Watcher;
 
 #[derive(Debug)]
-pub(crate) struct Debouncer {
+pub struct Debouncer {
     watcher: Watcher,
     interval: Duration,
     not_before: Instant,
@@ -19,7 +19,7 @@ pub(crate) struct Debouncer {
 
 impl Debouncer {
     /// The first poll is due at once.
-    pub(crate) fn new(watcher: Watcher, interval: Duration) -> Self {
+    pub fn new(watcher: Watcher, interval: Duration) -> Self {
         Self {
             watcher,
 
@@ -30,18 +30,18 @@ impl Debouncer {
     }
 
     /// Delays the next report by at least this long.
-    pub(crate) fn hold_for(&mut self, interval: Duration) {
+    pub fn hold_for(&mut self, interval: Duration) {
         self.not_before = self.not_before.max(Instant::now() + interval);
     }
 
     /// Reports a relevant change outside the state.
-    pub(crate) fn wake(&mut self) {
+    pub fn wake(&mut self) {
         self.due = true;
     }
 
     /// Returns once something relevant has changed since the last return, at most once in each
     /// interval. A read of the state after that sees at least this change. Cancel-safe.
-    pub(crate) async fn changed(&mut self) {
+    pub async fn changed(&mut self) {
         if !self.due {
             self.watcher.changed().await;
             self.due = true;

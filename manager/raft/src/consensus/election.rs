@@ -15,11 +15,11 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    platform::{Random, Slowdown},
-    raft::{
+    consensus::{
         LEASE, Metrics, Raft, last_contact::LastContact, leadership::election_range,
         members::Members, shared::SharedState,
     },
+    platform::{Random, Slowdown},
     storage::disk_space::DiskSpace,
 };
 
@@ -38,7 +38,7 @@ enum ElectionRole {
 
 /// Returns the factor for the timeouts. The leader of a large cluster stalls for longer, and a needless election
 /// makes all its nodes connect again.
-pub(crate) fn stretch(nodes: usize) -> u32 {
+pub fn stretch(nodes: usize) -> u32 {
     match nodes {
         ..=300 => 1,
         301..=600 => 2,

@@ -1,4 +1,4 @@
-//! Raft messages over gRPC: the [`Transport`] of the daemon. [`crate::api::raft`] receives them.
+//! Raft messages over gRPC: the [`Transport`] of the daemon. `muster_manager::api::raft` receives them.
 //!
 //! Each node that is called has one connection for short messages and one for long messages. Both
 //! stay open. Each snapshot has a connection of its own. So heartbeats never queue behind anything
@@ -26,6 +26,7 @@ use tokio::{
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
+    consensus::Peer,
     platform::{
         connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
         tasks,
@@ -33,11 +34,10 @@ use crate::{
             Call, Chunks, MESSAGE_BYTES_MAX, SHORT_BYTES_MAX, Target, Transport, TransportError,
         },
     },
-    raft::Peer,
 };
 
 /// Maximum overhead that gRPC adds to a message.
-pub(crate) const OVERHEAD_BYTES: usize = 1 << 10;
+pub const OVERHEAD_BYTES: usize = 1 << 10;
 /// A connection is replaced when all its calls have had no response for this long. After a network
 /// cut, TCP would wait for seconds before it tries again.
 const SILENCE_MAX: Duration = Duration::from_millis(600);
@@ -262,8 +262,8 @@ fn rejected(status: &Status) -> TransportError {
     match (status.code(), cause) {
         (_, Some(cause))
             if matches!(
-                crate::ca::DialError::behind(status),
-                Some(crate::ca::DialError::OtherAuthority { .. })
+                muster_ca::DialError::behind(status),
+                Some(muster_ca::DialError::OtherAuthority { .. })
             ) =>
         {
             TransportError::OtherAuthority(cause)

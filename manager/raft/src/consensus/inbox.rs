@@ -12,16 +12,15 @@ use std::{
     },
 };
 
+use muster_ca::PeerIdentity;
 use openraft::{ServerState, Snapshot, error::RaftError};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 
-use crate::raft::peer_authorization::OutdatedManager;
+use crate::consensus::peer_authorization::OutdatedManager;
 use crate::{
-    ca::PeerIdentity,
-    platform::{tasks, transport::Call},
-    raft::{
+    consensus::{
         LEASE, Raft, SnapshotMeta,
         last_contact::LastContact,
         leadership::QuorumContact,
@@ -31,6 +30,7 @@ use crate::{
             PreVoteResponse, Reply, VoteGiven, WireError,
         },
     },
+    platform::{tasks, transport::Call},
     storage::{
         disk_space::DiskSpace,
         snapshots::{IncomingSnapshot, Snapshots},
@@ -43,9 +43,9 @@ pub(crate) type Invited = Arc<AtomicU64>;
 
 #[derive(Clone)]
 pub struct Inbox {
-    pub(crate) peers: PeerAuthorization,
+    pub peers: PeerAuthorization,
     pub(crate) raft: Raft,
-    pub(crate) snapshots: Arc<Snapshots>,
+    pub snapshots: Arc<Snapshots>,
     pub(crate) contact: LastContact,
     pub(crate) quorum_contact: QuorumContact,
     pub(crate) invited: Invited,

@@ -12,7 +12,7 @@ use std::{
 use muster_types::lock::MutexExt;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{platform::Slowdown, raft::HEARTBEAT};
+use crate::{consensus::HEARTBEAT, platform::Slowdown};
 
 /// A longer gap between two appends is an outage. No timeout is lengthened that far.
 const GAP_MAX: Duration = Duration::from_secs(5);

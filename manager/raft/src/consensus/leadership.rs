@@ -16,8 +16,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    consensus::{
+        Metrics, Peer, Raft, last_contact::LastContact, propose_error::ProposeError, term_of,
+    },
     platform::Slowdown,
-    raft::{Metrics, Peer, Raft, last_contact::LastContact, propose_error::ProposeError, term_of},
 };
 
 /// Maximum delay until [`Service`] has published a change that openraft already knows.
@@ -109,7 +111,7 @@ fn quorum_contact(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
 /// Confirmation by a majority that this manager leads. If a majority followed this leader at a
 /// given moment or later, no other leader had been elected by then.
 #[derive(Clone, Debug)]
-pub(crate) struct QuorumContact {
+pub struct QuorumContact {
     metrics: watch::Receiver<Metrics>,
     contact: LastContact,
     reported: watch::Receiver<Option<Instant>>,
@@ -124,7 +126,7 @@ impl QuorumContact {
 
     /// Like `is_fresh`, but also requires that an entry of this leader's own term is applied here.
     /// Then everything that earlier leaders acknowledged is applied too.
-    pub(crate) fn has_caught_up(&self, within: Duration) -> bool {
+    pub fn has_caught_up(&self, within: Duration) -> bool {
         let metrics = self.metrics.borrow();
         let caught_up = metrics
             .last_applied
@@ -135,7 +137,7 @@ impl QuorumContact {
 
     /// Returns once a majority has confirmed this leader for the moment `at`. Never returns if that
     /// does not happen. Cancel-safe.
-    pub(crate) async fn since(mut self, at: Instant) {
+    pub async fn since(mut self, at: Instant) {
         let behind =
             |confirmed: Option<Instant>| confirmed.is_some_and(|confirmed| confirmed >= at);
         if behind(latest_contact(&self.metrics.borrow(), &self.contact)) {
@@ -269,7 +271,7 @@ mod tests {
     use openraft::{Membership, testing::log_id};
 
     use super::*;
-    use crate::raft::{LEASE, StoredMembership, Vote};
+    use crate::consensus::{LEASE, StoredMembership, Vote};
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_has_caught_up_after_an_entry_of_its_term_and_while_others_follow() {

@@ -20,12 +20,12 @@ use openraft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    platform::transport::{Call, Target, TransportError},
-    raft::{
+    consensus::{
         Metrics, Peer, Raft, VOTE_MAX,
         network::Network,
         wire::{Ballot, Candidacy, HandOver, PreVoteResponse, RaftVoteRequest},
     },
+    platform::transport::{Call, Target, TransportError},
 };
 
 /// A member that has responded within this time is reachable. Equals several heartbeats. A longer election
@@ -333,7 +333,7 @@ impl Members {
 
     /// Returns the number of voters, and the other voters that do not respond to this manager.
     /// The third value has the addresses among them that show a certificate of an unknown CA.
-    pub(crate) async fn silent(&self) -> (usize, Vec<Peer>, Vec<String>) {
+    pub async fn silent(&self) -> (usize, Vec<Peer>, Vec<String>) {
         let mut foreign = Vec::new();
         let group = self.now();
         let others = group.voters.iter().filter(|id| **id != self.me());
@@ -397,7 +397,7 @@ impl Members {
     }
 
     /// Allows connections to nodes that are neither members nor in `others` to close.
-    pub(crate) fn keep_connections(&self, others: impl Iterator<Item = NodeId>) {
+    pub fn keep_connections(&self, others: impl Iterator<Item = NodeId>) {
         let mut nodes: BTreeSet<_> = others.collect();
         let metrics = self.raft.metrics();
         nodes.extend(
@@ -411,12 +411,12 @@ impl Members {
     }
 
     /// See [`Network::announce_incarnation`].
-    pub(crate) async fn announce_incarnation(&self, peer: Peer) {
+    pub async fn announce_incarnation(&self, peer: Peer) {
         self.network.announce_incarnation(peer).await;
     }
 
     /// Sends a node the addresses of the managers.
-    pub(crate) async fn send_manager_addresses(&self, peer: &Peer, addresses: v1::TellRequest) {
+    pub async fn send_manager_addresses(&self, peer: &Peer, addresses: v1::TellRequest) {
         if let Err(why) = self
             .network
             .transport

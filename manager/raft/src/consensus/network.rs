@@ -21,12 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    platform::{
-        slowdown::FACTOR_MAX,
-        tasks,
-        transport::{Call, Target, Transport, TransportError},
-    },
-    raft::{
+    consensus::{
         HEARTBEAT, LogId, Peer, TypeConfig, Vote,
         inbox::Invited,
         last_contact::LastContact,
@@ -35,6 +30,11 @@ use crate::{
             self, Append, Appended, Ballot, Candidacy, Offer, RaftVoteRequest, Reply,
             SnapshotTaken, VoteGiven, WireError,
         },
+    },
+    platform::{
+        slowdown::FACTOR_MAX,
+        tasks,
+        transport::{Call, Target, Transport, TransportError},
     },
     storage::snapshots::Snapshots,
 };

@@ -8,17 +8,15 @@
 
 use std::{fmt, sync::Arc};
 
+use muster_ca::PeerIdentity;
 use muster_proto::rejection::RejectionReason;
 use muster_types::{id::ClusterId, version::RaftId};
 use tokio::sync::watch;
 
-use crate::{
-    ca::PeerIdentity,
-    raft::{
-        Metrics,
-        shared::SharedState,
-        wire::{Envelope, MessageError},
-    },
+use crate::consensus::{
+    Metrics,
+    shared::SharedState,
+    wire::{Envelope, MessageError},
 };
 use muster_core::migrate;
 
@@ -63,7 +61,7 @@ pub struct OutdatedManager {
 }
 
 #[derive(Clone)]
-pub(crate) struct PeerAuthorization {
+pub struct PeerAuthorization {
     pub(crate) cluster: ClusterId,
     pub(crate) raft_id: u64,
     shared: Arc<SharedState>,
@@ -88,11 +86,11 @@ impl PeerAuthorization {
         }
     }
 
-    pub(crate) fn dismissed(&self) -> watch::Receiver<Option<Dismissal>> {
+    pub fn dismissed(&self) -> watch::Receiver<Option<Dismissal>> {
         self.dismissed.subscribe()
     }
 
-    pub(crate) fn seal<T>(&self, to: u64, body: T) -> Envelope<T> {
+    pub fn seal<T>(&self, to: u64, body: T) -> Envelope<T> {
         Envelope {
             cluster: self.cluster,
             incarnation: self.incarnation(),

@@ -8,11 +8,11 @@ use muster_types::version::Term;
 use serde::Deserialize;
 
 use crate::{
-    platform::{Store, transport::Call},
-    raft::{
+    consensus::{
         Vote, term_of,
         wire::{self, Appended, Envelope, Reply, VoteGiven},
     },
+    platform::{Store, transport::Call},
     storage,
 };
 

@@ -22,13 +22,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    failure::Failure,
-    platform::{clock::Clock, tasks},
-    raft::{
+    consensus::{
         Batch, Raft,
         leadership::{Leadership, elsewhere},
         propose_error::ProposeError,
     },
+    failure::Failure,
+    platform::{clock::Clock, tasks},
     raft_types::encoded_len,
 };
 
@@ -38,7 +38,7 @@ pub(crate) const QUEUED_MAX: usize = 1_024;
 const BATCH_MAX: usize = 256;
 /// Maximum size of one command, and of a batch before its last command. With the last command, an
 /// entry stays below the transport's limit of 4 MiB.
-pub(crate) const COMMAND_BYTES_MAX: usize = 1 << 20;
+pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 /// In-flight limit for entries: one is being written here, and one is on its way to the others.
 pub(crate) const IN_FLIGHT_MAX: usize = 2;
 

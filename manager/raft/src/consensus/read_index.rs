@@ -17,13 +17,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    failure::Failure,
-    raft::{
+    consensus::{
         Raft,
         leadership::{Leadership, elsewhere},
         propose_error::{DEADLINE, ProposeError},
         proposer,
     },
+    failure::Failure,
 };
 
 /// Maximum readers that wait. Further readers are held back.

@@ -18,7 +18,7 @@ use openraft::{
 };
 
 use crate::{
-    raft::{LogId, StorageError, TypeConfig, Vote, bounds_of},
+    consensus::{LogId, StorageError, TypeConfig, Vote, bounds_of},
     raft_types::entry,
     storage::log::Log,
 };
@@ -228,8 +228,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        consensus::{Batch, state_machine::StateMachine},
         platform::disk::IfMissing,
-        raft::{Batch, state_machine::StateMachine},
         storage::{disk::HostDisk, open},
     };
 

@@ -8,7 +8,7 @@ use muster_types::{
 };
 use tokio::time::Instant;
 
-use crate::{platform::clock::Clock, raft::shared::SharedState};
+use crate::{consensus::shared::SharedState, platform::clock::Clock};
 
 /// Clock for the timestamps of entries and for planning. It is never behind the newest timestamp in
 /// the state, which may come from a leader whose clock was ahead, and it never goes backwards.

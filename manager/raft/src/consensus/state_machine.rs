@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use muster_ca::ClusterKey;
 use muster_core::{
     apply::{TouchedObjects, apply_with_events},
     formats::LOG_FORMAT,
@@ -23,14 +24,13 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
-    ca::ClusterKey,
     changes::{ChangeScope, Publisher, merge_touched},
-    events::{self, History, PositionedEvent, attribution::Attribution},
-    failure::Failure,
-    raft::{
+    consensus::{
         Batch, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, StoredMembership,
         TypeConfig, shared::SharedState, term_of,
     },
+    events::{self, History, PositionedEvent, attribution::Attribution},
+    failure::Failure,
     storage::{
         audit::AuditLog,
         snapshots::{SavedSnapshot, Snapshots},

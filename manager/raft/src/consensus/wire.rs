@@ -13,8 +13,8 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
+    consensus::{SnapshotMeta, TypeConfig, Vote},
     platform::transport::MESSAGE_BYTES_MAX,
-    raft::{SnapshotMeta, TypeConfig, Vote},
     raft_types::entry,
 };
 
@@ -30,15 +30,15 @@ const ENVELOPE_BYTES_MAX: usize = 16 << 10;
 
 /// Sender, receiver and cluster of a message. The body of a message that went astray is ignored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Envelope<T> {
-    pub(crate) cluster: ClusterId,
+pub struct Envelope<T> {
+    pub cluster: ClusterId,
     /// Incarnation of the sender's state. Zero if the sender has no state yet.
-    pub(crate) incarnation: u64,
+    pub incarnation: u64,
     /// The sender's Raft id.
-    pub(crate) from: u64,
+    pub from: u64,
     /// The receiver's Raft id.
-    pub(crate) to: u64,
-    pub(crate) body: T,
+    pub to: u64,
+    pub body: T,
 }
 
 /// The response to a message.
@@ -92,11 +92,11 @@ pub(crate) struct HandOver {
 
 /// Announces a snapshot. Sent before its bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Offer {
-    pub(crate) vote: Vote,
-    pub(crate) meta: SnapshotMeta,
+pub struct Offer {
+    pub vote: Vote,
+    pub meta: SnapshotMeta,
     /// Size of the snapshot in bytes.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -131,7 +131,7 @@ pub enum MessageError {
     Superseded { old: u64, now: u64 },
 }
 
-pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
+pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
     let mut bytes = FORMAT.to_be_bytes().to_vec();
     rmp_serde::encode::write_named(&mut bytes, value).map_err(|_| WireError::Unreadable)?;
     if bytes.len() > MESSAGE_BYTES_MAX {
@@ -205,7 +205,7 @@ mod tests {
     use rmpv::Value;
 
     use super::*;
-    use crate::raft::Batch;
+    use crate::consensus::Batch;
 
     fn append(name_bytes: usize, entries: u64) -> Append {
         let command = Command::CreateService {

@@ -236,7 +236,7 @@ fn message(positioned: &PositionedEvent) -> v1::Event {
 }
 
 /// Returns an event that says that others are missing before it.
-pub(crate) fn gap(position: Position, at: Timestamp) -> v1::Event {
+pub fn gap(position: Position, at: Timestamp) -> v1::Event {
     v1::Event {
         position: Some(position.into()),
         at: at.millis(),

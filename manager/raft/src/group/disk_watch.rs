@@ -14,9 +14,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    consensus::members::Members,
+    group::Succession,
     platform::{disk::Disk, store::Store},
-    raft::members::Members,
-    raft_group::Succession,
     storage::disk_space::{DiskSpace, DiskState, DiskVerdict, judge},
 };
 

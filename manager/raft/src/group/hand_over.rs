@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::raft::{
+use crate::consensus::{
     members::{Group, Members},
     proposer::IN_FLIGHT_MAX,
 };
@@ -38,9 +38,9 @@ pub enum HandOverError {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Succession {
+pub struct Succession {
     pub(crate) members: Members,
-    /// One permit for each proposal under way; see [`crate::raft::proposer`].
+    /// One permit for each proposal under way; see [`crate::consensus::proposer`].
     pub(crate) proposals: Arc<Semaphore>,
 }
 
@@ -58,7 +58,7 @@ fn successors(group: &Group, me: u64) -> Vec<u64> {
 
 impl Succession {
     /// Returns once another manager leads.
-    pub(crate) async fn hand_over(&self) -> Result<(), HandOverError> {
+    pub async fn hand_over(&self) -> Result<(), HandOverError> {
         let began = Instant::now();
         let me = self.members.me();
         if !self.members.is_leading() {

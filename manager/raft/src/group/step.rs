@@ -9,7 +9,7 @@ use std::{
     fmt,
 };
 
-use crate::raft::{Peer, members::Group};
+use crate::consensus::{Peer, members::Group};
 
 /// Maximum entries that a member may lack to count as caught up. A learner gets the missing ones
 /// while the change is committed.

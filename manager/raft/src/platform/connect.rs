@@ -1,9 +1,9 @@
 //! Connections to the other managers. The daemon provides one [`Connect`]. It is responsible for
 //! certificates, names and sockets, and guarantees that the other end is the requested node.
 //!
-//! Used for Raft messages ([`crate::raft::grpc`]), for calls forwarded to the leader
-//! ([`crate::api::forward`]), and to find managers that still run
-//! ([`crate::membership::recovery::alive`]).
+//! Used for Raft messages ([`crate::consensus::grpc`]), for calls forwarded to the leader
+//! (`muster_manager::api::forward`), and to find managers that still run
+//! ([`crate::recovery::alive`]).
 
 use std::{fmt, future::Future, io, sync::Arc, time::Duration};
 
@@ -48,7 +48,7 @@ impl Connect for AdaptiveConnector {
 
 impl Slowdown {
     /// Returns a connector whose timeouts follow this slowdown. A channel keeps the ping timeout of its creation.
-    pub(crate) fn adapt(&self, connect: Arc<dyn Connect>) -> Arc<dyn Connect> {
+    pub fn adapt(&self, connect: Arc<dyn Connect>) -> Arc<dyn Connect> {
         Arc::new(AdaptiveConnector(connect, self.clone()))
     }
 }
@@ -60,16 +60,16 @@ const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// own.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Ping timeout of a connection for short calls.
-pub(crate) const SHORT_PING_MAX: Duration = Duration::from_secs(2);
+pub const SHORT_PING_MAX: Duration = Duration::from_secs(2);
 /// Ping timeout of a connection on which a ping queues behind other data.
-pub(crate) const LONG_PING_MAX: Duration = Duration::from_secs(10);
+pub const LONG_PING_MAX: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control window. With this size, large messages and snapshots do not wait for a round
 /// trip every 64 KiB.
 const WINDOW_BYTES: u32 = 2 << 20;
 
 /// Returns a channel that connects with the first call, and again with the first call after a
 /// break.
-pub(crate) fn channel(connect: &Arc<dyn Connect>, peer: &Peer, ping_max: Duration) -> Channel {
+pub fn channel(connect: &Arc<dyn Connect>, peer: &Peer, ping_max: Duration) -> Channel {
     let connect = connect.clone();
     let peer = peer.clone();
     let ping_max = ping_max * connect.timeout_factor();

@@ -85,7 +85,7 @@ impl Default for SnapshotEvery {
 
 impl dyn Disk {
     /// Like [`Disk::block`], but returns the result of the work.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

@@ -76,12 +76,12 @@ impl Slowdown {
         second
     }
 
-    pub(crate) fn stretch(&self, timeout: Duration) -> Duration {
+    pub fn stretch(&self, timeout: Duration) -> Duration {
         timeout.saturating_mul(self.factor())
     }
 
     /// Returns how long after the expiry of its lease a node is still not considered down.
-    pub(crate) fn lease_grace(&self) -> Duration {
+    pub fn lease_grace(&self) -> Duration {
         LEASE_GRACE * (self.factor() - 1)
     }
 }

@@ -1,6 +1,6 @@
-//! Transport of the managers' Raft messages: the interface between [`crate::raft::network`], which
-//! sends, and [`crate::raft::inbox`], which receives. Implemented over gRPC for the daemon, and by the
-//! simulation. [`crate::raft::wire`] decides what a message contains.
+//! Transport of the managers' Raft messages: the interface between [`crate::consensus::network`], which
+//! sends, and [`crate::consensus::inbox`], which receives. Implemented over gRPC for the daemon, and by the
+//! simulation. [`crate::consensus::wire`] decides what a message contains.
 //!
 //! A transport may lose, delay and repeat messages, but must not change them. Dropping a future
 //! gives up its message.
@@ -70,7 +70,7 @@ pub enum TransportError {
 }
 
 pub trait Transport: Debug + Send + Sync + 'static {
-    /// Delivers a message to [`crate::raft::inbox::Inbox::take`] of the member and returns the response.
+    /// Delivers a message to [`crate::consensus::inbox::Inbox::take`] of the member and returns the response.
     fn call<'a>(
         &'a self,
         target: &'a Target,
@@ -78,7 +78,7 @@ pub trait Transport: Debug + Send + Sync + 'static {
         message: Vec<u8>,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>>;
 
-    /// Delivers a snapshot to [`crate::raft::inbox::Inbox::receive_snapshot`] of the member: the offer
+    /// Delivers a snapshot to [`crate::consensus::inbox::Inbox::receive_snapshot`] of the member: the offer
     /// first, then its chunks in order. Returns the response. Gives up when nothing moves for a long
     /// time, but never because the whole snapshot takes long.
     fn snapshot<'a>(

@@ -13,7 +13,7 @@ use muster_core::{command::CommandEntry, formats::LOG_FORMAT};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Clone)]
-pub(crate) struct Batch(Arc<Inner>);
+pub struct Batch(Arc<Inner>);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Batch")]
@@ -30,7 +30,7 @@ struct Inner {
 }
 
 impl Batch {
-    pub(crate) fn new(entries: Vec<CommandEntry>) -> Self {
+    pub fn new(entries: Vec<CommandEntry>) -> Self {
         Self(Arc::new(Inner {
             entries,
             original: None,

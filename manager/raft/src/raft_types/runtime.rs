@@ -13,10 +13,11 @@ use crate::platform::{
 };
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Runtime;
+pub struct Runtime;
 
 /// Random numbers from the manager to which the running task belongs.
-pub(crate) struct ManagerRng;
+#[derive(Debug)]
+pub struct ManagerRng;
 
 impl ManagerRng {
     fn bits() -> u64 {

@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::BoxFuture, stream};
 use muster_core::{cluster::recovery, state::State};
 use muster_proto::{
     metadata::NO_MANAGER_METADATA,
@@ -18,14 +18,14 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::{
-    platform::{
-        Network,
-        connect::{self, Connect},
-    },
-    raft::{
+    consensus::{
         Peer, Vote,
         network::NOBODY,
         wire::{self, Ballot, Candidacy, Envelope, RaftVoteRequest, WireError},
+    },
+    platform::{
+        Network,
+        connect::{self, Connect},
     },
 };
 
@@ -65,7 +65,16 @@ enum ProbeResult {
 
 /// `connect` must present the identity of the manager that would go on at `now`. The query stops
 /// no manager, because it looks like that of a manager without a state.
-pub async fn managers(
+pub fn managers(
+    state: &State,
+    now: Timestamp,
+    connect: Arc<dyn Connect>,
+    network: Arc<dyn Network>,
+) -> BoxFuture<'_, ProbeReport> {
+    Box::pin(probe_all(state, now, connect, network))
+}
+
+async fn probe_all(
     state: &State,
     now: Timestamp,
     connect: Arc<dyn Connect>,

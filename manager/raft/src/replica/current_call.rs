@@ -17,7 +17,7 @@ tokio::task_local! {
 }
 
 /// Runs `work` for the call. Also returns whether it has proposed a command.
-pub(crate) async fn scope<T>(
+pub async fn scope<T>(
     call: AuditedCall,
     token: Option<AccessToken>,
     work: impl Future<Output = T>,
@@ -32,21 +32,21 @@ pub(crate) async fn scope<T>(
 }
 
 /// Returns the caller's token. A local user has none.
-pub(crate) fn token() -> Option<AccessToken> {
+pub fn token() -> Option<AccessToken> {
     CURRENT.try_with(|current| current.token.clone()).ok()?
 }
 
-pub(crate) fn author() -> String {
+pub fn author() -> String {
     let by = CURRENT.try_with(|current| current.call.borrow().by.clone());
     by.unwrap_or_default()
 }
 
 /// Sets the detail of the call's audit record.
-pub(crate) fn describe(detail: String) {
+pub fn describe(detail: String) {
     _ = CURRENT.try_with(|current| current.call.borrow_mut().detail = detail);
 }
 
-pub(crate) fn take_for_command() -> Option<Box<AuditedCall>> {
+pub fn take_for_command() -> Option<Box<AuditedCall>> {
     let taken = CURRENT.try_with(|current| {
         current.is_taken.set(true);
         Box::new(current.call.borrow().clone().bounded())

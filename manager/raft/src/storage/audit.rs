@@ -35,11 +35,11 @@ const BATCH_MAX: usize = 1_024;
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub(crate) struct AuditQuery {
-    pub(crate) since: Timestamp,
-    pub(crate) until: Timestamp,
-    pub(crate) filters: Vec<(String, String)>,
-    pub(crate) limit: usize,
+pub struct AuditQuery {
+    pub since: Timestamp,
+    pub until: Timestamp,
+    pub filters: Vec<(String, String)>,
+    pub limit: usize,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ enum WriterRequest {
 
 /// The default keeps nothing, as in the simulation.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AuditLog(Option<mpsc::Sender<WriterRequest>>);
+pub struct AuditLog(Option<mpsc::Sender<WriterRequest>>);
 
 impl AuditLog {
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
@@ -62,7 +62,7 @@ impl AuditLog {
         Ok(Self(Some(requests)))
     }
 
-    pub(crate) fn append(&self, record: AuditRecord) {
+    pub fn append(&self, record: AuditRecord) {
         if self
             .0
             .as_ref()
@@ -75,14 +75,14 @@ impl AuditLog {
     }
 
     /// Returns the newest matches of each series.
-    pub(crate) async fn read(&self, query: AuditQuery) -> io::Result<Vec<AuditRecord>> {
+    pub async fn read(&self, query: AuditQuery) -> io::Result<Vec<AuditRecord>> {
         self.request(|tx| WriterRequest::Read(query, tx))
             .await
             .unwrap_or(Ok(Vec::new()))
     }
 
     /// Makes the appended records durable. An error is only logged, because a full disk needs its snapshot.
-    pub(crate) async fn sync(&self) {
+    pub async fn sync(&self) {
         self.request(WriterRequest::Sync).await;
     }
 

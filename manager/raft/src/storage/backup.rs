@@ -11,6 +11,7 @@
 
 use std::io::{self, Write};
 
+use muster_ca::{ClusterKey, SealError};
 use muster_core::state::{
     State,
     snapshot::{Snapshot, SnapshotError},
@@ -19,8 +20,6 @@ use muster_types::time::Timestamp;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-
-use crate::ca::{ClusterKey, SealError};
 
 /// Version of the format. It is incremented when the previous version of muster could misread a
 /// backup.
@@ -142,13 +141,14 @@ impl<W: Write> Write for HashingWriter<W> {
 
 /// Splits written bytes into chunks for a stream. Writing blocks while the reader is slow, and
 /// fails once the reader is gone.
-pub(crate) struct ChunkWriter {
+#[derive(Debug)]
+pub struct ChunkWriter {
     out: mpsc::Sender<io::Result<Vec<u8>>>,
     piece: Vec<u8>,
 }
 
 impl ChunkWriter {
-    pub(crate) fn new(out: mpsc::Sender<io::Result<Vec<u8>>>) -> Self {
+    pub fn new(out: mpsc::Sender<io::Result<Vec<u8>>>) -> Self {
         Self {
             out,
             piece: Vec::with_capacity(CHUNK_BYTES_MAX),

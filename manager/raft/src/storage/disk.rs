@@ -19,7 +19,7 @@ use crate::{
 };
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HostDisk;
+pub struct HostDisk;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HostFiles;

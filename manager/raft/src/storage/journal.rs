@@ -60,7 +60,7 @@ const LET_GO_MAX: Duration = Duration::from_secs(2);
 const LET_GO_POLL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub struct Journal {
     log: PathBuf,
     /// Kept open for its lock.
     _dir: File,
@@ -157,7 +157,7 @@ impl Journal {
     }
 
     /// Opens the store after checking that its contents are whole.
-    pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
+    pub fn open(dir: &Path) -> Result<Self, OpenError> {
         Self::open_with(dir, SEGMENT_BYTES)
     }
 

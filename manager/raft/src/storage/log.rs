@@ -1,6 +1,6 @@
 //! The Raft log, the vote and their marks, as openraft's log storage on a [`Store`].
 //!
-//! Called by openraft through [`crate::raft::recent`], and by [`crate::membership::recovery`].
+//! Called by openraft through [`crate::consensus::recent`], and by [`crate::recovery`].
 //! Writes happen in the order in which the caller requests them, and become durable in that order.
 //! An entry is readable when `append` returns, and acknowledged when the disk has it. Everything is
 //! checked once, at open.
@@ -44,7 +44,7 @@ const READ_BYTES_MAX: usize = 256 << 10;
 pub(super) const LIMITED_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Log(Arc<Inner>);
+pub struct Log(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -114,7 +114,7 @@ impl Log {
     }
 
     /// `covered` is the index of the last entry of the newest snapshot.
-    pub(crate) fn open(
+    pub fn open(
         store: Arc<dyn Store>,
         commits: Box<dyn Commits>,
         dir: &Path,

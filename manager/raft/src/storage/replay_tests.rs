@@ -27,8 +27,8 @@ mod samples {
     use tempfile::TempDir;
 
     use crate::{
+        consensus::term_of,
         platform::disk::{Disk, IfMissing},
-        raft::term_of,
         storage::{self, disk::HostDisk},
     };
 
@@ -109,7 +109,7 @@ mod samples {
     const CHECKPOINT_INTERVAL: u64 = 100;
 
     fn samples_dir() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released")
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released")
     }
 
     /// The contents of one manager's store.
@@ -174,7 +174,7 @@ mod samples {
         }
     }
 
-    /// Applies a command at the position that `raft::state_machine::apply_batch` gives it.
+    /// Applies a command at the position that `consensus::state_machine::apply_batch` gives it.
     fn apply_next(state: &mut State, term: Term, command: &CommandEntry) -> CommandOutcome {
         let position = LogPosition {
             term,

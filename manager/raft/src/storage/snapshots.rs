@@ -35,13 +35,13 @@ const KEPT: usize = 2;
 const SUFFIX: &str = "snapshot";
 
 #[derive(Clone, Debug)]
-pub(crate) struct SavedSnapshot {
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) path: PathBuf,
+pub struct SavedSnapshot {
+    pub meta: SnapshotMeta,
+    pub path: PathBuf,
 }
 
 #[derive(Debug)]
-pub(crate) struct Snapshots {
+pub struct Snapshots {
     disk: Arc<dyn Disk>,
     files: Arc<dyn Files>,
     dir: PathBuf,
@@ -63,7 +63,7 @@ struct SnapshotList {
 impl Snapshots {
     /// Opens the directory. Entries up to `purged` are no longer in the log, so a snapshot must
     /// contain them.
-    pub(crate) fn open(
+    pub fn open(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         purged: Option<LogId>,
@@ -123,7 +123,7 @@ impl Snapshots {
         })
     }
 
-    pub(crate) fn newest(&self) -> Option<SavedSnapshot> {
+    pub fn newest(&self) -> Option<SavedSnapshot> {
         self.newest.locked().clone()
     }
 

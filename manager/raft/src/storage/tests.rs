@@ -23,8 +23,8 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
+    consensus::state_machine::StateMachine,
     platform::store::{Store, Write},
-    raft::state_machine::StateMachine,
     raft_types::{Batch, SnapshotMeta, TypeConfig, Vote},
     storage::{
         disk::HostDisk,

@@ -4,11 +4,11 @@ use muster_core::{
     cluster::{keys, problems::ManagerHealth},
     state::{RotationStage, State},
 };
+use muster_raft::names::NodeNames;
 use muster_types::node::NodeState;
 use tonic::Status;
 
 use super::AccessApi;
-use crate::names::NodeNames;
 
 /// A status travels in a header of limited size.
 const DOUBTS_MAX: usize = 8;

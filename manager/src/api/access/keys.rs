@@ -1,6 +1,7 @@
 //! Carries out the steps of [`muster_core::cluster::keys`]. The client drives them, because a new cluster key
 //! stops the backups of the state until a person has taken the stores' new passwords.
 
+use muster_ca::unlock;
 use muster_core::{
     cluster::{
         keys,
@@ -14,6 +15,7 @@ use muster_core::{
 use muster_proto::v1::{
     self, exposed_credential::Kind as WireExposed, pending_key::Kind, rotate_keys_request::Action,
 };
+use muster_raft::names::NodeNames;
 use muster_types::{
     access::{AccessRole, AccessToken, TokenKind},
     node::NodeState,
@@ -22,11 +24,7 @@ use muster_types::{
 use tonic::{Request, Status};
 
 use super::{AccessApi, RequestContext};
-use crate::{
-    ca::{bootstrap, unlock},
-    names::NodeNames,
-    status,
-};
+use crate::{bootstrap, status};
 
 impl AccessApi {
     pub(super) async fn drive_rotation(
@@ -135,7 +133,7 @@ impl AccessApi {
         ) {
             (Some(store), Some(secrets))
                 if !state.keys().is_exposed(store.password.bytes())
-                    && !crate::ca::backup_stores::has_password(
+                    && !muster_ca::backup_stores::has_password(
                         &self.handle.config.cluster_key,
                         store,
                         &secrets.password,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use muster_core::{state::State, volumes::owners};
 use muster_proto::{rights::Rpc, v1};
+use muster_raft::replica::Replica;
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind},
     backup,
@@ -18,7 +19,6 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::sentences::{self, HIDDEN, Mention};
-use crate::replica::Replica;
 
 pub(super) fn filter_error(error: &Status, token: &AccessToken, replica: &Replica) -> Status {
     let mut message = error.message().to_owned();

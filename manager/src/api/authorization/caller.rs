@@ -1,12 +1,9 @@
 //! Classifies a caller by its certificate, the time, and this manager's copy of the state. Pure.
 
 use futures_util::future::BoxFuture;
+use muster_ca::{InvalidCertificate, PeerIdentity, PresentedCertificate};
+use muster_raft::replica::Replica;
 use muster_types::{id::NodeId, node::Role, time::Timestamp};
-
-use crate::{
-    ca::{InvalidCertificate, PeerIdentity, PresentedCertificate},
-    replica::Replica,
-};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {

@@ -7,15 +7,16 @@ use std::{
 };
 
 use futures_util::future::{Either, Ready, ready};
+use muster_ca::PresentedCertificate;
+use muster_raft::platform::clock::Clock;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
 use super::{Caller, MemberList, decide};
-use crate::{ca::PresentedCertificate, platform::clock::Clock};
 
 /// A layer for tonic's server. At the port, the layer expects [`PresentedCertificate`] among a call's
 /// extensions, where the connection puts it. A call without it counts as a call without a
-/// certificate. The layer adds the [`crate::ca::PeerIdentity`] and the [`Caller`] to the
+/// certificate. The layer adds the [`muster_ca::PeerIdentity`] and the [`Caller`] to the
 /// extensions.
 #[derive(Clone, Debug)]
 pub struct AuthorizationLayer(Listener);

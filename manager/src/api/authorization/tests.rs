@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 
 use expect_test::expect;
 use futures_util::future::BoxFuture;
+use muster_ca::{InvalidCertificate, PeerIdentity, PresentedCertificate};
 use muster_types::{
     id::{ClusterId, NodeId},
     node::Role,
@@ -12,10 +13,7 @@ use muster_types::{
 };
 
 use super::{Caller, MemberList, RELAY, decide, rpcs};
-use crate::{
-    api::authorization::NodeMembership,
-    ca::{InvalidCertificate, PeerIdentity, PresentedCertificate},
-};
+use crate::api::authorization::NodeMembership;
 
 const NODE: NodeId = NodeId::from_bits(1);
 

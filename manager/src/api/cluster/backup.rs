@@ -3,12 +3,13 @@
 use futures_util::StreamExt as _;
 use muster_core::state::State;
 use muster_proto::v1;
+use muster_raft::storage::backup;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::ClusterApi;
-use crate::{api::Streamed, storage::backup};
+use crate::api::Streamed;
 
 /// Maximum chunks of a backup between the writer and the connection.
 const PIECES_WAITING_MAX: usize = 4;

@@ -1,5 +1,6 @@
 //! The key that unlocks managers after a start.
 
+use muster_ca::{SealError, unlock};
 use muster_core::{command::Command, rejection::Rejection, state::State};
 use muster_proto::{
     unlock_key::UnlockKey,
@@ -10,7 +11,6 @@ use tonic::{Request, Response, Status};
 use super::ClusterApi;
 use crate::{
     api::{RpcResult, handling::request::Repetition},
-    ca::{SealError, unlock},
     status,
 };
 

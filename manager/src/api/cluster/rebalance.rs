@@ -7,12 +7,12 @@ use muster_core::{
     state::{CommandOutcome, State},
 };
 use muster_proto::v1::{self, rebalance_response as wire};
+use muster_raft::names::NodeNames;
 use tonic::Status;
 
 use super::ClusterApi;
 use crate::{
     api::handling::request::{Repetition, RequestContext},
-    names::NodeNames,
     status,
 };
 

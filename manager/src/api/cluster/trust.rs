@@ -8,15 +8,14 @@ use muster_core::{
     state::State,
 };
 use muster_proto::{join_token::JoinToken, v1};
+use muster_raft::names::NodeNames;
 use muster_types::{node::Role, time::Timestamp, trust::Token};
 use tonic::Status;
 
 use super::ClusterApi;
 use crate::{
     api::handling::request::{Repetition, RequestContext},
-    ca::bootstrap,
-    names::NodeNames,
-    status,
+    bootstrap, status,
 };
 
 const TTL_MIN: Duration = Duration::from_secs(1);

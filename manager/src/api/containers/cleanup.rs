@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt, stream};
 use muster_proto::v1::{self, node_cleanup::Outcome, node_containers_client::NodeContainersClient};
+use muster_raft::{
+    consensus::Peer,
+    names::NodeNames,
+    platform::connect::{self, Connect, LONG_PING_MAX},
+};
 use tokio::time::timeout;
 
 use super::Relay;
-use crate::{
-    names::NodeNames,
-    platform::connect::{self, Connect, LONG_PING_MAX},
-    raft::Peer,
-};
 
 /// Maximum number of nodes that clean up at the same time. Each one sends a request to the leader.
 const NODES_MAX: usize = 32;

@@ -11,16 +11,15 @@ use muster_proto::v1::{
     node_volume_data_client::NodeVolumeDataClient,
     volume_data_server::{VolumeData, VolumeDataServer},
 };
+use muster_raft::{
+    consensus::Peer,
+    platform::connect::{self, Connect, LONG_PING_MAX},
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use super::{Relay, explained};
-use crate::{
-    api::handling::lookup,
-    handle::Handle,
-    platform::connect::{self, Connect, LONG_PING_MAX},
-    raft::Peer,
-};
+use crate::{api::handling::lookup, handle::Handle};
 
 impl Handle {
     /// Returns the service for the data of volumes.

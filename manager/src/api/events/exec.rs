@@ -7,6 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use muster_core::{command::Command, state::State};
 use muster_proto::v1::{self, events_client::EventsClient, exec_input::begin::Builtin};
+use muster_raft::{
+    consensus::leadership::Leadership,
+    platform::connect::{self, Connect, SHORT_PING_MAX},
+    replica::current_call,
+};
 use muster_types::{
     audit::AuditedCall,
     id::{RequestId, TaskId},
@@ -16,13 +21,7 @@ use muster_types::{
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::{
-    handle::Handle,
-    platform::connect::{self, Connect, SHORT_PING_MAX},
-    raft::leadership::Leadership,
-    replica::current_call,
-    status,
-};
+use crate::{handle::Handle, status};
 
 /// Maximum length of an executable's path. The rest is cut off.
 pub(super) const EXECUTABLE_BYTES_MAX: usize = 256;

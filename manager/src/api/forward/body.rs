@@ -10,11 +10,10 @@ use std::{
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::BodyExt;
+use muster_raft::consensus::leadership::Leadership;
 use muster_types::version::Term;
 use tokio::sync::watch;
 use tonic::{Status, body::Body};
-
-use crate::raft::leadership::Leadership;
 
 pub(super) struct ForwardedBody {
     first: Option<Frame<Bytes>>,

@@ -4,6 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::{Extensions, HeaderMap, HeaderValue, request::Parts};
+use muster_ca::{PeerIdentity, PresentedCertificate};
+use muster_raft::replica::Replica;
 use muster_types::{
     id::{ClusterId, NodeId},
     node::Role,
@@ -11,11 +13,7 @@ use muster_types::{
 };
 use tonic::{Status, transport::server::TcpConnectInfo};
 
-use crate::{
-    api::authorization::{Caller, CallerName, decide},
-    ca::{PeerIdentity, PresentedCertificate},
-    replica::Replica,
-};
+use crate::api::authorization::{Caller, CallerName, decide};
 
 const ORIGIN: &str = "muster-origin";
 const CALLER_NAME: &str = "muster-caller-name";

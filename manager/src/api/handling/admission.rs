@@ -22,7 +22,7 @@ use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{platform::preflight::Preflight, status};
+use crate::{preflight::Preflight, status};
 
 /// Maximum time to resolve an image. An unreachable registry must not hold up a service whose image
 /// every node has.

@@ -12,10 +12,11 @@ use muster_core::{
     volumes::effects::DataEffect,
 };
 use muster_proto::metadata::NEEDS_CONSENT_METADATA;
+use muster_raft::replica::current_call;
 use muster_types::consent::{Loss, LossKind, LossKinds};
 use tonic::{Code, Status};
 
-use crate::{api::consent, replica::current_call};
+use crate::api::consent;
 
 /// Maximum number of reasons in an error. gRPC carries the message in a header of limited size.
 const REASONS_SHOWN_MAX: usize = 12;

@@ -2,6 +2,7 @@
 
 use muster_core::{rejection::Rejection, state::State};
 use muster_proto::v1;
+use muster_raft::names::{NodeNames, hostname};
 use muster_types::{
     file::{FileKind, StoredFile},
     id::{NodeId, ServiceId, TaskId},
@@ -11,11 +12,7 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::{
-    api::logs::LogScope,
-    names::{NodeNames, hostname},
-    status,
-};
+use crate::{api::logs::LogScope, status};
 
 /// Maximum candidates shown so that the message stays one sentence.
 const CANDIDATES_SHOWN_MAX: usize = 5;

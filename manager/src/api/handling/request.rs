@@ -7,13 +7,14 @@
 
 use muster_core::state::State;
 use muster_proto::metadata::REQUEST_ID_METADATA;
+use muster_raft::{consensus::LEASE, platform::Random};
 use muster_types::{
     id::{FileId, NetworkId, OperationId, RequestId, ServiceId, TokenId, VolumeId},
     version::Version,
 };
 use tonic::{Request, Status};
 
-use crate::{ca, handle::Handle, platform::Random, raft::LEASE, status};
+use crate::{handle::Handle, status};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) struct RequestContext(RequestId);
@@ -66,7 +67,7 @@ impl RequestContext {
     }
 
     fn derived(self, purpose: &[u8]) -> u128 {
-        let digest = ca::digest_of(&[&self.0.bits().to_be_bytes(), purpose].concat());
+        let digest = muster_ca::digest_of(&[&self.0.bits().to_be_bytes(), purpose].concat());
         u128::from_be_bytes(*digest.0.first_chunk().expect("a digest has 32 bytes"))
     }
 }
@@ -122,8 +123,9 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
+    use muster_raft::platform::random::HostRandom;
+
     use super::*;
-    use crate::platform::random::HostRandom;
 
     fn of(id: Option<&'static str>) -> Result<RequestContext, Status> {
         let mut request = Request::new(());

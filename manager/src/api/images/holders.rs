@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
+use muster_ca::backup_stores;
 use muster_core::{
     command::ImageCommand,
     images::{self, HOLDERS},
@@ -18,6 +19,10 @@ use muster_core::{
     volumes::node_name,
 };
 use muster_proto::v1::{self, node_images_client::NodeImagesClient, volume_job::Action};
+use muster_raft::platform::{
+    Peer,
+    connect::{self, LONG_PING_MAX},
+};
 use muster_types::{cluster_image::ClusterImage, id::NodeId};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, transport::Channel};
@@ -25,12 +30,7 @@ use tonic::{Status, transport::Channel};
 use super::ImageService;
 use crate::{
     api::{containers::explained, handling::lookup},
-    ca::backup_stores,
     leader::images::{holders_of, show},
-    platform::{
-        Peer,
-        connect::{self, LONG_PING_MAX},
-    },
 };
 
 /// Interval between two checks for a change of the nodes.
@@ -173,7 +173,11 @@ impl ImageService {
 
     /// Repairs the copies of all images for as long as this manager runs. It does nothing while the manager does not
     /// lead.
-    pub async fn keep_copies(&self) -> Infallible {
+    pub fn keep_copies(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(self.repair_copies_forever())
+    }
+
+    async fn repair_copies_forever(&self) -> Infallible {
         let handle = &self.handle;
         let mut last_pass = None::<(BTreeSet<NodeId>, Instant)>;
         loop {

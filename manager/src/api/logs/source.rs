@@ -7,6 +7,7 @@ use muster_proto::{
     log_cursor::{LogCursor, written_at},
     v1,
 };
+use muster_raft::replica::Replica;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -19,7 +20,6 @@ use crate::{
     handle::Handle,
     leases::Leases,
     node_copies::NodeCopies,
-    replica::Replica,
 };
 
 /// Interval at which a followed log checks whether its node is back.

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use muster_core::{command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
+use muster_raft::platform::Platform;
 use muster_types::{
     node::NodeSpec,
     time::Timestamp,
@@ -13,9 +14,7 @@ use tonic::Status;
 
 use super::Membership;
 use crate::{
-    ca,
     membership::{join_request::ValidatedJoin, reachability},
-    platform::Platform,
     status,
 };
 
@@ -38,7 +37,7 @@ impl Membership {
             return Err(status::rejected(&Rejection::TokenUnknown));
         };
         let Platform { clock, network, .. } = &self.handle.platform;
-        let key = ca::digest_of(&validated.public_key);
+        let key = muster_ca::digest_of(&validated.public_key);
         let now = clock.now();
         self.handle
             .replica

@@ -1,5 +1,6 @@
 //! Addresses for containers that were started without Muster. The node that runs them requests them.
 
+use muster_ca::PeerIdentity;
 use muster_core::{command::Command, rejection::Rejection};
 use muster_proto::v1;
 use muster_types::{
@@ -10,7 +11,7 @@ use muster_types::{
 use tonic::Status;
 
 use super::Membership;
-use crate::{api::handling::lookup, ca::PeerIdentity, status};
+use crate::{api::handling::lookup, status};
 
 impl Membership {
     pub(super) async fn attach(

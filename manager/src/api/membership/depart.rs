@@ -1,6 +1,7 @@
 //! Departure of a node at its own request. A manager first leaves the Raft group, as a demoted
 //! manager does so that the cluster always has a quorum.
 
+use muster_ca::PeerIdentity;
 use muster_core::{
     command::{Command, Departure},
     rejection::Rejection,
@@ -14,7 +15,7 @@ use muster_types::{
 use tonic::Status;
 
 use super::Membership;
-use crate::{ca::PeerIdentity, handle::managers::Group, status};
+use crate::{handle::managers::Group, status};
 
 /// Maximum attempts to demote the node. Its operator may change the node meanwhile, but not this
 /// often.

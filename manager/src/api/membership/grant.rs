@@ -5,6 +5,7 @@
 //! [`Membership::grant`] signs the certificate once the state has this record, because only then is
 //! the node's Raft id known.
 
+use muster_ca::{Authority, CertifiedRole, ClusterKey, unlock};
 use muster_core::{rejection::Rejection, state::State};
 use muster_proto::v1;
 use muster_types::{
@@ -16,11 +17,7 @@ use muster_types::{
 use tonic::Status;
 
 use super::Membership;
-use crate::{
-    ca::{self, Authority, CertifiedRole, ClusterKey, bootstrap, unlock},
-    handle::Handle,
-    status,
-};
+use crate::{bootstrap, handle::Handle, status};
 
 /// A certificate that is not signed yet.
 #[derive(Debug)]
@@ -59,9 +56,10 @@ impl Membership {
         let expires_at = platform.clock.now() + validity;
         let signer = bootstrap::unseal(&authority, &config.cluster_key)
             .map_err(|error| status::unsigned(&error))?;
-        ca::check_public_key(&public_key).map_err(|error| status::unsigned(&error.into()))?;
+        muster_ca::check_public_key(&public_key)
+            .map_err(|error| status::unsigned(&error.into()))?;
         let record = NodeCertificate {
-            key: ca::digest_of(&public_key),
+            key: muster_ca::digest_of(&public_key),
             root: authority.root.digest,
             role,
             expires_at,

@@ -1,5 +1,6 @@
 //! Renewal of a node's certificate, in the role that the node has at present.
 
+use muster_ca::PeerIdentity;
 use muster_core::{
     command::{Command, KeyCommand},
     rejection::Rejection,
@@ -11,7 +12,6 @@ use tonic::Status;
 
 use super::Membership;
 use crate::{
-    ca::PeerIdentity,
     handle::{Handle, managers::Group},
     membership::join_request,
     status,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_ca::routes::certificates_in;
 use muster_core::{
     routing::certificates,
     state::{CertificateIssuer, Routing, StoredCertificate},
@@ -9,8 +10,6 @@ use muster_core::{
 use muster_dial::tls::ServerChain;
 use muster_types::{route::table::RouteTable, time::Timestamp};
 use rustls::{CertificateError, Error, RootCertStore, pki_types::UnixTime};
-
-use crate::ca::routes::certificates_in;
 
 /// MD5 and SHA-1 with RSA, and SHA-1 with ECDSA.
 const WEAK_SIGNATURES: [&str; 3] = [

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use muster_ca::{
+    ClusterKey,
+    routes::{self as ca, CertificateError},
+};
 use muster_proto::v1;
 use muster_types::{
     file::SealedContent,
     parse::{self, QuotedInput},
     route::settings::{AcmeSettings, EntryPointPort, RoutingSettings},
     validate::LIST_MAX,
-};
-
-use crate::ca::{
-    ClusterKey,
-    routes::{self as ca, CertificateError},
 };
 
 /// Maximum length of an address, a URL and a binding.

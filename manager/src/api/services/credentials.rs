@@ -1,5 +1,6 @@
 //! Registry credentials that come with a deployment. They belong to its services.
 
+use muster_ca::registry_credentials;
 use muster_proto::v1;
 use muster_types::{
     registry::{Registry, RegistryCredentials, ServiceCredentials},
@@ -9,7 +10,7 @@ use muster_types::{
 use tonic::Status;
 
 use super::ServicesApi;
-use crate::{ca::registry_credentials, status};
+use crate::status;
 
 impl ServicesApi {
     /// Gives the spec the credentials that were sent, or else those that the service has. Returns all
@@ -22,7 +23,7 @@ impl ServicesApi {
 
         warnings: &mut Vec<String>,
     ) -> Result<Vec<RegistryCredentials>, Status> {
-        let internal = |error: crate::ca::SealError| Status::internal(error.to_string());
+        let internal = |error: muster_ca::SealError| Status::internal(error.to_string());
         let key = &self.handle.config.cluster_key;
         let registry = Registry::of_image(&spec.task.container.image);
         let kept = current.and_then(|service| service.spec.credentials.clone());

@@ -46,7 +46,7 @@ use crate::{
         },
         routes,
     },
-    platform::preflight::Preflight,
+    preflight::Preflight,
     status,
 };
 

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     api::{files, handling::changes::Remarks},
-    ca, status,
+    status,
 };
 
 impl StacksApi {
@@ -90,8 +90,11 @@ impl StacksApi {
                 existing.newest_pin()
             }
             (_, Some(content)) => {
-                let sealed =
-                    ca::files::seal(&self.handle.config.cluster_key, new_pin, &content.bytes);
+                let sealed = muster_ca::files::seal(
+                    &self.handle.config.cluster_key,
+                    new_pin,
+                    &content.bytes,
+                );
                 request
                     .new_contents
                     .push((new_pin, sealed.map_err(|error| files::broken(&error))?));
@@ -157,7 +160,7 @@ impl StacksApi {
                 file_id: file.id,
                 revision: *revision,
             };
-            let opened = ca::files::open(&self.handle.config.cluster_key, pin, sealed);
+            let opened = muster_ca::files::open(&self.handle.config.cluster_key, pin, sealed);
             if opened.map_err(|error| files::broken(&error))? == content {
                 return Ok(true);
             }

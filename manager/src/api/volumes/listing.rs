@@ -14,6 +14,7 @@ use muster_proto::v1::{
     self,
     volume::{State as VolumeState, Storage},
 };
+use muster_raft::names::NodeNames;
 use muster_types::{
     host_storage::is_path,
     id::NodeId,
@@ -24,7 +25,7 @@ use muster_types::{
 };
 
 use super::backup_status::BackupStatuses;
-use crate::{dispatcher::volume_requests::NodeVolumes, names::NodeNames};
+use crate::dispatcher::volume_requests::NodeVolumes;
 
 /// Returns the volumes with these names in order of name. An empty list stands for all volumes.
 pub(super) fn volumes(

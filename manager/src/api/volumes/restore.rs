@@ -3,6 +3,7 @@
 //! A volume that is restored under its own name brings along the volumes that were backed up at the same moment,
 //! unless the request asks for it alone.
 
+use muster_ca::backup_stores;
 use muster_core::{
     cluster::liveness::ClusterView,
     state::{BackupStore, OperationKind, OperationSpec, RepositoryAccess, State, StoredBackup},
@@ -15,7 +16,6 @@ use tonic::Status;
 use super::{VolumesApi, check_local, chosen_node, operations::target_node, volume_name};
 use crate::{
     api::handling::request::{Repetition, RequestContext},
-    ca::backup_stores,
     leader::operations::{choice::Listing, jobs},
     status,
 };

@@ -4,6 +4,7 @@
 //! repositories in a directory of their own. The former repositories become a read-only store, which is called its
 //! predecessor.
 
+use muster_ca::backup_stores;
 use muster_core::{
     cluster::{keys, keys::PendingKey},
     command::KeyCommand,
@@ -14,7 +15,6 @@ use muster_types::backup::key_directory;
 use tonic::Status;
 
 use super::stores::{BackupStores, PASSWORD_CHARS, for_restic};
-use crate::ca::backup_stores;
 
 impl BackupStores {
     /// Fails if a store has newer keys than this cluster knows. A store that cannot be reached passes, because it

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use muster_ca::backup_stores;
 use muster_core::{
     command::OperationCommand,
     rejection::OperationError,
@@ -31,7 +32,6 @@ use crate::{
         changes,
         request::{Repetition, RequestContext},
     },
-    ca::backup_stores,
     handle::Handle,
     leader::operations::choice,
     status,

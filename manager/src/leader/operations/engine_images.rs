@@ -11,6 +11,7 @@ use muster_core::{
     state::CommandOutcome,
 };
 use muster_proto::v1;
+use muster_raft::replica::Replica;
 use muster_types::{
     cluster_image::{ClusterImage, ImageVariant},
     id::NodeId,
@@ -22,8 +23,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     leader::images::{digest, holders_of},
-    platform::preflight::Preflight,
-    replica::Replica,
+    preflight::Preflight,
 };
 
 /// Maximum number of nodes that are searched for one image.

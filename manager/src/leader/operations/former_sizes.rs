@@ -5,14 +5,12 @@
 
 use std::sync::Arc;
 
+use muster_ca::{ClusterKey, backup_stores};
 use muster_core::state::{BackupSubject, State, VolumeOperation};
 use muster_proto::v1::{self, volume_job::Action};
 use muster_types::backup::BackupMethod;
 
-use crate::{
-    ca::{ClusterKey, backup_stores},
-    platform::preflight::Preflight,
-};
+use crate::preflight::Preflight;
 
 /// Returns the sizes in the order of the volumes. An unknown size is zero, or is left out at the end of the list. A
 /// former repository that cannot be read does not fail the backup.

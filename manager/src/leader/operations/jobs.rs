@@ -3,6 +3,7 @@
 //! A node never receives the password of a store, only the key of the repository that it works on. Error messages
 //! from nodes are cut short and cleared of control characters before they enter the log.
 
+use muster_ca::{ClusterKey, backup_stores};
 use muster_core::{
     assign,
     rejection::OperationError,
@@ -30,7 +31,6 @@ use muster_types::{
 };
 
 use super::{JobHost, choice};
-use crate::ca::{ClusterKey, backup_stores};
 
 /// Maximum number of characters of a node's message in the log.
 const MESSAGE_CHARS_MAX: usize = 1_000;

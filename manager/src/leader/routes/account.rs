@@ -10,6 +10,10 @@ use instant_acme::{
     Account, AccountBuilder, AccountCredentials, Error, ExternalAccountKey, Key, NewAccount,
     Problem, RevocationReason, RevocationRequest,
 };
+use muster_ca::{
+    ClusterKey,
+    routes::{self as ca, CertificateError},
+};
 use muster_core::{
     cluster::{keys, keys::PendingKey},
     command::{KeyCommand, RoutingCommand},
@@ -24,10 +28,6 @@ use super::{
     RouteKeeper,
     acme_http::{AcmeClient, RetryAfter},
     key_change, propose,
-};
-use crate::ca::{
-    ClusterKey,
-    routes::{self as ca, CertificateError},
 };
 
 type Result<T> = std::result::Result<T, CertificateError>;

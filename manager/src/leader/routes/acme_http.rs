@@ -10,9 +10,8 @@ use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use muster_ca::routes::CertificateError;
 use muster_types::lock::MutexExt;
-
-use crate::ca::routes::CertificateError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -38,7 +37,7 @@ impl AcmeClient {
         further_roots: &str,
         retry_after: Arc<Mutex<RetryAfter>>,
     ) -> Result<Self, CertificateError> {
-        let client = crate::ca::https::client(further_roots)
+        let client = muster_ca::https::client(further_roots)
             .timeout(REQUEST_TIMEOUT)
             .build()?;
         Ok(Self {
@@ -69,7 +68,7 @@ impl AcmeClient {
                 )
             })?;
         let (mut parts, body) = Response::<reqwest::Body>::from(response).into_parts();
-        let delay = crate::ca::https::retry_after(&parts.headers)
+        let delay = muster_ca::https::retry_after(&parts.headers)
             .unwrap_or_default()
             .min(RETRY_AFTER_MAX);
         *self.retry_after.locked() = RetryAfter {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_ca::routes::CertificateError;
 use muster_core::{
     command::DnsCommand,
     routing::dns,
@@ -11,7 +12,6 @@ use muster_dns::lookup::{self, ZoneServers};
 use tokio::time::{Instant, sleep};
 
 use super::{RouteKeeper, open_zone, open_zone_of, propose};
-use crate::ca::routes::CertificateError;
 
 const ALIASES_MAX: usize = 8;
 /// After this time the attempt fails. The record stays for the next one.

@@ -6,6 +6,10 @@ use instant_acme::{
     AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, Identifier,
     NewOrder, Order, OrderStatus,
 };
+use muster_ca::{
+    ClusterKey,
+    routes::{self as ca, CertificateError},
+};
 use muster_core::state::{
     AcmeOrder, CertificateIssuer, ChallengeUse, ManagedCertificate, StoredCertificate,
 };
@@ -16,10 +20,6 @@ use tokio::time::{sleep, timeout};
 use super::{
     RouteKeeper,
     account::{AuthorityAccess, describe, kind_of, printable},
-};
-use crate::ca::{
-    ClusterKey,
-    routes::{self as ca, CertificateError},
 };
 
 type Result<T> = std::result::Result<T, CertificateError>;

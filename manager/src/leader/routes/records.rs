@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
+use muster_ca::routes::CertificateError;
 use muster_core::{
     command::DnsCommand,
     routing::dns,
@@ -18,7 +19,6 @@ use tokio::{
 };
 
 use super::{RouteKeeper, open_zone_of, propose};
-use crate::ca::routes::CertificateError;
 
 /// The time between two passes doubles from the first to one of the others, and begins again with a new input.
 const DELAY_MIN: Duration = Duration::from_secs(2);

@@ -9,17 +9,17 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use muster_core::state::State;
-use tokio::sync::Notify;
-
-use super::*;
-use crate::{
-    platform::{Commits, Disk, Files},
-    raft::{
+use muster_raft::{
+    consensus::{
         SnapshotMeta, Vote,
         wire::{self, Offer},
     },
+    platform::{Commits, Disk, Files},
     storage::disk::HostDisk,
 };
+use tokio::sync::Notify;
+
+use super::*;
 
 /// The host's disk, on which one piece of work takes as long as the test wants.
 #[derive(Debug)]
@@ -79,8 +79,8 @@ async fn sent() -> SentSnapshot {
         .unwrap();
     let replica = manager.handle().replica().clone();
     replica.propose(command()).await.unwrap();
-    manager.raft.trigger().snapshot().await.unwrap();
-    let mut metrics = manager.raft.metrics();
+    manager.replication.raft.trigger().snapshot().await.unwrap();
+    let mut metrics = manager.replication.raft.metrics();
     let last = metrics.borrow().last_applied;
     timeout(TIMEOUT, metrics.wait_for(|now| now.snapshot >= last))
         .await
@@ -133,7 +133,7 @@ async fn survives_a_break_at(step: u64, sent: &SentSnapshot) -> bool {
     let opened =
         storage::open(&platform.disk, &storage::dir(dir.path()), IfMissing::Create).unwrap();
     let mut log = opened.log.clone();
-    let settings = raft::config("c".into(), SnapshotEvery::default());
+    let settings = consensus::config("c".into(), SnapshotEvery::default());
     let manager = start(config.clone(), platform, settings, opened)
         .await
         .unwrap();
@@ -245,7 +245,15 @@ async fn a_snapshot_that_cannot_be_read_here_is_rejected_and_stops_nothing() {
     receiving.write(bytes).await.unwrap();
     let rejected = receiving.finish().await.unwrap_err().to_string();
     assert!(rejected.contains("has format 99"), "{rejected}");
-    assert!(manager.raft.metrics().borrow().running_state.is_ok());
+    assert!(
+        manager
+            .replication
+            .raft
+            .metrics()
+            .borrow()
+            .running_state
+            .is_ok()
+    );
     assert_eq!(
         fs::read_dir(storage::dir(dir.path()).join("snapshots"))
             .unwrap()

@@ -1,16 +1,15 @@
 //! Leases that a new leader grants, and its knowledge of nodes that it never saw.
 
+use muster_ca::NodeKey;
+use muster_raft::platform::{
+    clock::{Clock, WallClock},
+    random::HostRandom,
+};
 use muster_types::node::NodeSpec;
 use tokio::time::Instant;
 
 use super::*;
-use crate::{
-    ca::{NodeKey, bootstrap},
-    platform::{
-        clock::{Clock, WallClock},
-        random::HostRandom,
-    },
-};
+use crate::bootstrap;
 
 const SHORT: Duration = Duration::from_millis(600);
 const LONG: Duration = Duration::from_secs(3);
@@ -53,7 +52,7 @@ async fn begin(config: &Config) -> Manager {
 /// Waits until the worker's row has a last heartbeat time, or has none, and returns the time.
 async fn noted(manager: &Manager, is_noted: bool) -> Option<Timestamp> {
     let replica = manager.handle().replica().clone();
-    let mut metrics = manager.raft.metrics();
+    let mut metrics = manager.replication.raft.metrics();
     let inspect = async {
         loop {
             let last_seen = replica.read(|state| state.node(WORKER).unwrap().last_seen);
@@ -104,7 +103,7 @@ async fn a_new_leader_reckons_with_a_lease_that_the_last_entry_made_longer() {
     let config = config(dir.path());
     let manager = begin(&config).await;
     let replica = manager.handle().replica().clone();
-    let before = manager.raft.metrics().borrow().last_applied;
+    let before = manager.replication.raft.metrics().borrow().last_applied;
     let version = replica.read(|state| state.cluster().unwrap().version);
     let longer = Command::UpdateCluster {
         version,

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use muster_manager::platform::{FileIn, FileOut, Files};
+use muster_raft::platform::{FileIn, FileOut, Files};
 
 use crate::{chance::SeededRng, disk::Inner};
 

@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use muster_manager::platform::{Pair, Store, Write};
+use muster_raft::platform::{Pair, Store, Write};
 
 use crate::{chance::SeededRng, disk::Inner};
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_manager::replica::digest::StateDigest;
+use muster_raft::replica::digest::StateDigest;
 
 /// Number of commands from one digest to the next. Digests cost time, and all managers compute them
 /// after the same commands so that they can be compared.

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_manager::raft::promise::Promise;
+use muster_raft::consensus::promise::Promise;
 use muster_types::version::Term;
 
 #[derive(Debug, Default)]

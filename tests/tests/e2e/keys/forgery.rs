@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use muster_ca::{CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper};
 use muster_lab::{require, require::command, wait};
-use muster_manager::{
-    ca::{CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, bootstrap},
-    storage::backup,
-};
+use muster_manager::bootstrap;
 use muster_proto::v1::{self, node_containers_client::NodeContainersClient};
+use muster_raft::storage::backup;
 use muster_tests::{
     binary,
     cluster::Cluster,

@@ -1,7 +1,7 @@
 //! Metrics that each node reports about itself.
 
 use muster_agent::metrics::{NodeMetrics, PORTS_MAX, PortTraffic};
-use muster_manager::platform::Space;
+use muster_raft::platform::Space;
 use muster_types::endpoint::Protocol;
 
 use super::{exposition::Exposition, services::OTHERS};

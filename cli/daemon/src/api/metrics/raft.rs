@@ -1,9 +1,7 @@
 //! Metrics that each manager reports about its part in the managers' group.
 
-use muster_manager::{
-    Handle,
-    raft::{leadership::Leadership, raft_term},
-};
+use muster_manager::Handle;
+use muster_raft::consensus::{leadership::Leadership, raft_term};
 use muster_types::{id::NodeId, timings::TimingCounts};
 
 use super::{cluster::hostname_of, exposition::Exposition};

@@ -12,7 +12,8 @@ use std::{
 };
 
 use muster_core::state::State;
-use muster_manager::{Handle, changes::ChangeScope, replica::Replica};
+use muster_manager::Handle;
+use muster_raft::{changes::ChangeScope, replica::Replica};
 use muster_types::{
     id::{ServiceId, TaskId},
     lock::MutexExt,

@@ -3,7 +3,7 @@
 //! In memory, a record always has its keys, except after a start: then it waits for the unlock key.
 
 use anyhow::Context;
-use muster_manager::ca::unlock;
+use muster_ca::unlock;
 use muster_proto::unlock_key::UnlockKey;
 use serde::{Deserialize, Serialize};
 

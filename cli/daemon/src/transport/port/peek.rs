@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use muster_manager::ca::{Alpn, NETWORK_PREFACE};
+use muster_ca::{Alpn, NETWORK_PREFACE};
 use rustls::server::Acceptor;
 use tokio::{net::TcpStream, time::sleep};
 

@@ -5,11 +5,9 @@ use std::{net::SocketAddr, time::Duration};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use muster_agent::dial::IdleGrace;
-use muster_manager::{
-    api::authorization::{self, Caller},
-    ca::{Alpn, PeerIdentity, PresentedCertificate},
-    platform::clock::{Clock, WallClock},
-};
+use muster_ca::{Alpn, PeerIdentity, PresentedCertificate};
+use muster_manager::api::authorization::{self, Caller};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::node::Role;
 use rustls::pki_types::CertificateDer;
 use socket2::{SockRef, TcpKeepalive};

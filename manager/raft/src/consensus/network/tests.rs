@@ -19,8 +19,8 @@ use tokio::{
 use super::*;
 use crate::{
     changes::Publisher,
+    consensus::{shared::SharedState, wire::MessageError},
     platform::transport::Chunks,
-    raft::{shared::SharedState, wire::MessageError},
     storage::disk::HostDisk,
 };
 

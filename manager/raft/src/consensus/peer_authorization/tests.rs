@@ -23,7 +23,7 @@ use openraft::Membership;
 use super::*;
 use crate::{
     changes::Publisher,
-    raft::{Peer, StoredMembership},
+    consensus::{Peer, StoredMembership},
 };
 
 const CLUSTER: ClusterId = ClusterId::from_bits(1);

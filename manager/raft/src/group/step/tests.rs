@@ -6,7 +6,7 @@ use muster_types::id::NodeId;
 use proptest::{prelude::*, sample};
 
 use super::*;
-use crate::raft::members::REACHABLE;
+use crate::consensus::members::REACHABLE;
 
 const LAST: u64 = 10_000;
 const ME: u64 = 1;

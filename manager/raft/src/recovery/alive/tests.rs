@@ -2,7 +2,10 @@
 
 use std::{future::pending, io};
 
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::FutureExt;
+use muster_ca::{
+    Alpn, Authority, CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, NODE_VALIDITY,
+};
 use muster_core::{
     apply::apply,
     command::{Command, CommandEntry},
@@ -27,15 +30,10 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Streaming, metadata::MetadataValue, transport::Server};
 
 use super::*;
-use crate::{
-    ca::{
-        Alpn, Authority, CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, NODE_VALIDITY,
-    },
-    platform::{
-        clock::{Clock, WallClock},
-        connect::Stream,
-        network::HostNetwork,
-    },
+use crate::platform::{
+    clock::{Clock, WallClock},
+    connect::Stream,
+    network::HostNetwork,
 };
 
 const CLUSTER: ClusterId = ClusterId::from_bits(1);

@@ -4,10 +4,8 @@
 use std::convert::Infallible;
 
 use futures_util::future::join_all;
-use muster_manager::{
-    ca::{Authority, PeerIdentity},
-    platform::clock::{Clock, WallClock},
-};
+use muster_ca::{Authority, PeerIdentity};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::node::Role;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -12,24 +12,23 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as HttpBody, Bytes, Frame};
+use muster_ca::{Authority, ClusterKey, NodeKey};
 use muster_core::{command::Command, formats::LOG_FORMAT};
-use muster_manager::{
-    Config, Handle, Manager, Platform, Start,
-    ca::{Authority, ClusterKey, NodeKey, bootstrap},
-    platform::{
-        clock::{Clock, WallClock},
-        connect::{Connect, Stream as Duplex},
-        preflight::Preflight,
-        random::HostRandom,
-    },
-    raft::{Peer, alone::SingleNodeTransport},
-};
+use muster_manager::{Config, Handle, Manager, Platform, Start, bootstrap, preflight::Preflight};
 use muster_proto::v1::{
     self,
     agent_message::{Hello, Message, Reports},
     dispatcher_client::DispatcherClient,
     manager_message,
     membership_client::MembershipClient,
+};
+use muster_raft::{
+    consensus::{Peer, alone::SingleNodeTransport},
+    platform::{
+        clock::{Clock, WallClock},
+        connect::{Connect, Stream as Duplex},
+        random::HostRandom,
+    },
 };
 use muster_types::{
     assignment::{AGENT_MESSAGE_BYTES_MAX, SESSION_PROTOCOL},

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use muster_agent::dial::{DialNode as _, IdleGrace};
-use muster_manager::{
-    api::authorization::NodeMembership,
-    ca::{Authority, CertifiedRole, Credentials, IdentityKeeper, NODE_VALIDITY},
-    platform::clock::{Clock, WallClock},
-};
+use muster_ca::{Authority, CertifiedRole, Credentials, IdentityKeeper, NODE_VALIDITY};
+use muster_manager::api::authorization::NodeMembership;
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::node::Role;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;

@@ -4,14 +4,12 @@ use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc
 
 use futures_util::future::BoxFuture;
 use muster_agent::dial::Stream;
-use muster_manager::{
-    api::authorization::{MemberList, NodeMembership},
-    ca::{
-        Alpn, Authority, CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, NODE_VALIDITY,
-        PeerIdentity, PresentedCertificate, dial_pinned, digest,
-    },
-    platform::clock::{Clock, WallClock},
+use muster_ca::{
+    Alpn, Authority, CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, NODE_VALIDITY,
+    PeerIdentity, PresentedCertificate, dial_pinned, digest,
 };
+use muster_manager::api::authorization::{MemberList, NodeMembership};
+use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::{
     id::{ClusterId, NodeId},
     node::Role,
