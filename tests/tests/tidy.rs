@@ -148,8 +148,12 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
             "openraft",
         ],
     ),
+    ("manager/codec", &["muster-proto", "tokio", "openraft"]),
     ("manager/ca", &["muster-raft", "muster-manager", "openraft"]),
-    ("manager/raft", &["muster-manager", "muster-agent"]),
+    (
+        "manager/raft",
+        &["muster-manager", "muster-agent", "rmp-serde"],
+    ),
     (
         "manager",
         &[
@@ -158,6 +162,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
             "muster-daemon",
             "bollard",
             "openraft",
+            "rmp-serde",
         ],
     ),
     (

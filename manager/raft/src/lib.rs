@@ -18,7 +18,7 @@ pub mod group;
 mod host;
 pub mod names;
 pub mod platform;
-pub mod raft_types;
+mod raft_types;
 pub mod recovery;
 pub mod replica;
 pub mod replication;

@@ -6,7 +6,6 @@ pub(crate) mod entry;
 pub(crate) mod runtime;
 
 use std::{
-    io,
     ops::{Bound, RangeBounds},
     path::PathBuf,
 };
@@ -59,24 +58,4 @@ pub(crate) fn bounds_of(range: &impl RangeBounds<u64>) -> (u64, u64) {
         Bound::Unbounded => u64::MAX,
     };
     (from, to)
-}
-
-/// Returns the size of a value in the encoding of the log.
-pub fn encoded_len<T: Serialize>(value: &T) -> usize {
-    struct Counter(usize);
-    impl io::Write for Counter {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0 += bytes.len();
-            Ok(bytes.len())
-        }
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-    let mut counter = Counter(0);
-    match rmp_serde::encode::write_named(&mut counter, value) {
-        Ok(()) => counter.0,
-        // A value that cannot be encoded is treated as too large.
-        Err(_) => usize::MAX,
-    }
 }

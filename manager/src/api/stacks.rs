@@ -21,7 +21,7 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server};
-use muster_raft::{consensus::proposer, raft_types, replica::current_call};
+use muster_raft::{consensus::proposer, replica::current_call};
 use muster_types::{id::RequestId, stack::Stack, version::Version};
 use tonic::{Request, Response, Status};
 
@@ -361,17 +361,17 @@ impl StacksApi {
         mut begin: BeginDeployment,
     ) -> Result<Version, Status> {
         begin.author = current_call::author();
-        let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
+        let fits = muster_codec::deployment_len(&begin) <= UPLOAD_BYTES_MAX;
         if !fits && let ReleaseSource::New { upload, parts, .. } = &mut begin.source {
             let id = RequestId::from_bits(self.handle.platform.random.wide_bits());
             *upload = Some((id, parts.len()));
             let mut rest = std::mem::take(parts).into_iter().peekable();
             while let Some(first) = rest.next() {
-                let mut bytes = raft_types::encoded_len(&first);
+                let mut bytes = muster_codec::release_part_len(&first);
                 let mut parts = vec![first];
                 parts.extend(std::iter::from_fn(|| {
                     rest.next_if(|part| {
-                        bytes += raft_types::encoded_len(part);
+                        bytes += muster_codec::release_part_len(part);
                         bytes <= UPLOAD_BYTES_MAX
                     })
                 }));

@@ -8,7 +8,6 @@ use futures_util::future::try_join_all;
 use muster_core::command::Command;
 use muster_raft::{
     consensus::proposer,
-    raft_types,
     replica::{ProposeError, Replica},
 };
 use muster_types::{assignment::TaskReport, id::NodeId};
@@ -74,7 +73,7 @@ impl ReportBatcher {
         node: NodeId,
         reports: Vec<TaskReport>,
     ) -> Result<(), ProposeError> {
-        let bytes = raft_types::encoded_len(&reports);
+        let bytes = muster_codec::reports_len(&reports);
         if bytes > BYTES_MAX {
             return Err(ProposeError::TooLarge {
                 bytes,

@@ -21,7 +21,6 @@ use muster_core::{
 };
 use muster_raft::{
     consensus::proposer,
-    raft_types,
     replica::{ProposeError, Replica},
 };
 use muster_types::{
@@ -206,7 +205,7 @@ fn bounded(mut actions: Vec<Action>) -> (Vec<Action>, bool) {
     let mut bytes = 0;
     // A single action is far smaller than the limit of a command.
     let fitting = actions.iter().take_while(|action| {
-        bytes += raft_types::encoded_len(action);
+        bytes += muster_codec::action_len(action);
         bytes < proposer::COMMAND_BYTES_MAX - COMMAND_OVERHEAD_BYTES
     });
     let fitting = fitting.count();

@@ -229,7 +229,7 @@ impl Network {
         let leader_id = *request.vote.leader_id();
         let sent = Instant::now();
         let has_entries = !request.entries.is_empty();
-        let message = wire::encode(&self.peers.seal(target.raft_id, request))?;
+        let message = wire::encode_append(&self.peers.seal(target.raft_id, request))?;
         let response = self.deliver(target, Call::Append, message).await;
         match &response {
             Ok(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)

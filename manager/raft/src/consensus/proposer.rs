@@ -29,7 +29,6 @@ use crate::{
     },
     failure::Failure,
     platform::{clock::Clock, tasks},
-    raft_types::encoded_len,
 };
 
 /// Maximum proposals that wait. Further callers are held back.
@@ -71,7 +70,7 @@ pub(crate) struct Proposer {
 
 /// Returns the encoded size of a command, or rejects a command that is too large.
 pub(crate) fn checked_len(command: &Command) -> Result<usize, ProposeError> {
-    let bytes = encoded_len(command);
+    let bytes = muster_codec::command_len(command);
     let max = COMMAND_BYTES_MAX;
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });

@@ -133,7 +133,7 @@ pub enum MessageError {
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
     let mut bytes = FORMAT.to_be_bytes().to_vec();
-    rmp_serde::encode::write_named(&mut bytes, value).map_err(|_| WireError::Unreadable)?;
+    muster_codec::encode_into(&mut bytes, value).map_err(|_| WireError::Unreadable)?;
     if bytes.len() > MESSAGE_BYTES_MAX {
         Err(WireError::TooLarge(bytes.len()))
     } else {
@@ -142,7 +142,7 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    rmp_serde::from_slice(envelope_of(bytes)?).map_err(|_| WireError::Unreadable)
+    muster_codec::decode(envelope_of(bytes)?).map_err(|_| WireError::Unreadable)
 }
 
 fn envelope_of(bytes: &[u8]) -> Result<&[u8], WireError> {
@@ -156,6 +156,11 @@ fn envelope_of(bytes: &[u8]) -> Result<&[u8], WireError> {
         FORMAT => Ok(rest),
         newer => Err(WireError::Format(newer)),
     }
+}
+
+/// Like [`encode`]. It is not generic, so the encoder of entries is compiled only in this crate.
+pub(crate) fn encode_append(append: &Envelope<Append>) -> Result<Vec<u8>, WireError> {
+    encode(append)
 }
 
 /// Like [`decode`], but entries of a newer format keep the fields that this version does not know.
@@ -262,7 +267,7 @@ mod tests {
         let EntryPayload::Normal(batch) = &mut sent.body.entries[1].payload else {
             panic!("an entry with commands")
         };
-        let command = rmp_serde::to_vec_named(&batch.entries()[0].command).unwrap();
+        let command = muster_codec::encode(&batch.entries()[0].command).unwrap();
         let map = |fields: Vec<(&str, Value)>| {
             Value::Map(
                 fields
@@ -275,7 +280,7 @@ mod tests {
             ("format", (LOG_FORMAT + 1).into()),
             ("at", 7.into()),
             ("unknown", Value::Binary(b"kept".to_vec())),
-            ("command", rmp_serde::from_slice(&command).unwrap()),
+            ("command", muster_codec::decode(&command).unwrap()),
         ]);
         *batch = batch.with_original(map(vec![("entries", Value::Array(vec![newer]))]));
 

@@ -63,8 +63,8 @@ impl Batch {
 
     /// Returns whether other managers decode the same commands as this batch holds.
     pub(crate) fn survives_encoding(&self) -> bool {
-        rmp_serde::to_vec_named(self).is_ok_and(|bytes| {
-            rmp_serde::from_slice::<Self>(&bytes).is_ok_and(|read| read == *self)
+        muster_codec::encode_commands(self.entries()).is_ok_and(|bytes| {
+            muster_codec::decode_commands(&bytes).is_ok_and(|decoded| decoded == self.entries())
         })
     }
 }

@@ -1,25 +1,23 @@
 //! Encodes Raft entries for the log, and knows their encoded size.
 
+use muster_codec::EncodeError;
 use openraft::EntryPayload;
 
-use crate::raft_types::{self, TypeConfig};
+use crate::raft_types::TypeConfig;
 
 /// Maximum size of a log id. A batch that is proposed again gets another one.
 const LOG_ID_BYTES_MAX: usize = 64;
 
 /// Encodes an entry for the log, and remembers its size.
-pub(crate) fn encode_entry(
-    entry: &openraft::Entry<TypeConfig>,
-) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = Vec::new();
-    rmp_serde::encode::write_named(&mut bytes, entry)?;
+pub(crate) fn encode_entry(entry: &openraft::Entry<TypeConfig>) -> Result<Vec<u8>, EncodeError> {
+    let bytes = muster_codec::encode(entry)?;
     remember_size(entry, bytes.len());
     Ok(bytes)
 }
 
 /// Decodes an entry of the log, and remembers its size.
 pub(crate) fn decode_entry(bytes: &[u8]) -> Option<openraft::Entry<TypeConfig>> {
-    let entry = rmp_serde::from_slice(bytes).ok()?;
+    let entry = muster_codec::decode(bytes).ok()?;
     remember_size(&entry, bytes.len());
     Some(entry)
 }
@@ -32,7 +30,7 @@ fn remember_size(entry: &openraft::Entry<TypeConfig>, bytes: usize) {
 
 /// Returns an upper bound of the encoded size of an entry.
 pub(crate) fn encoded_len(entry: &openraft::Entry<TypeConfig>) -> usize {
-    let count = || raft_types::encoded_len(entry);
+    let count = || muster_codec::encoded_len(entry);
     match &entry.payload {
         EntryPayload::Normal(batch) => {
             let bytes = batch.entry_bytes(count);
@@ -40,6 +38,11 @@ pub(crate) fn encoded_len(entry: &openraft::Entry<TypeConfig>) -> usize {
         }
         EntryPayload::Blank | EntryPayload::Membership(_) => count(),
     }
+}
+
+/// Returns the encoded size of a list of entries. It encodes them all.
+pub(crate) fn exact_len(entries: &[openraft::Entry<TypeConfig>]) -> usize {
+    muster_codec::encoded_len(entries)
 }
 
 #[cfg(test)]

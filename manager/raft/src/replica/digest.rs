@@ -8,7 +8,7 @@ use std::{
     io::{self, Write},
 };
 
-use muster_core::state::{State, snapshot::Snapshot};
+use muster_core::state::State;
 use ring::digest::{Context, SHA256};
 
 use crate::replica::Replica;
@@ -44,9 +44,7 @@ impl Replica {
 
 fn of(state: &State) -> io::Result<StateDigest> {
     let mut hasher = Hasher(Context::new(&SHA256));
-    // Snapshots, backups and digests share one encoder.
-    rmp_serde::encode::write_named(&mut hasher as &mut dyn io::Write, &Snapshot::of(state))
-        .map_err(io::Error::other)?;
+    muster_codec::encode_state(&mut hasher, state).map_err(io::Error::other)?;
     let mut digest = String::new();
     for byte in hasher.0.finish().as_ref() {
         // Writing to a string cannot fail.

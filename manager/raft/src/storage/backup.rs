@@ -12,13 +12,9 @@
 use std::io::{self, Write};
 
 use muster_ca::{ClusterKey, SealError};
-use muster_core::state::{
-    State,
-    snapshot::{Snapshot, SnapshotError},
-};
+use muster_core::state::{State, snapshot::SnapshotError};
 use muster_types::time::Timestamp;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 /// Version of the format. It is incremented when the previous version of muster could misread a
@@ -55,21 +51,6 @@ pub struct Backup {
     pub made_at: Timestamp,
 }
 
-#[derive(Serialize)]
-struct BodyRef<'a> {
-    made_at: Timestamp,
-    muster_version: &'a str,
-    cluster_key: &'a [u8],
-    state: Snapshot,
-}
-
-#[derive(Deserialize)]
-struct Body {
-    made_at: Timestamp,
-    cluster_key: Vec<u8>,
-    state: Snapshot,
-}
-
 pub fn write(
     out: impl Write,
     state: &State,
@@ -82,15 +63,9 @@ pub fn write(
     };
     out.write_all(&MAGIC)?;
     out.write_all(&FORMAT.to_be_bytes())?;
-    let body = BodyRef {
-        made_at,
-        muster_version: env!("CARGO_PKG_VERSION"),
-        // A key that is only offered must not reach a store that still has its former password.
-        cluster_key: &cluster_key.bytes_with(&state.keys().later),
-        state: Snapshot::of(state),
-    };
-    // Snapshots, backups and digests share one encoder.
-    rmp_serde::encode::write_named(&mut out as &mut dyn Write, &body).map_err(io::Error::other)?;
+    // A key that is only offered must not reach a store that still has its former password.
+    let key_bytes = cluster_key.bytes_with(&state.keys().later);
+    muster_codec::encode_backup(&mut out, state, &key_bytes, made_at).map_err(io::Error::other)?;
     let HashingWriter { mut out, sum } = out;
     out.write_all(sum.finish().as_ref())?;
     out.flush()
@@ -111,8 +86,8 @@ pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
     if ring::digest::digest(&SHA256, summed).as_ref() != sum {
         return Err(BackupError::Damaged);
     }
-    let body: Body =
-        rmp_serde::from_slice(&summed[HEADER_BYTES..]).map_err(|_| BackupError::Damaged)?;
+    let body =
+        muster_codec::decode_backup(&summed[HEADER_BYTES..]).map_err(|_| BackupError::Damaged)?;
     let cluster_key = ClusterKey::from_bytes(&body.cluster_key)?;
     Ok(Backup {
         state: body.state.into_state()?,

@@ -17,7 +17,7 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     platform::{disk::Space, store::Store},
-    raft_types::{TypeConfig, encoded_len},
+    raft_types::{TypeConfig, entry},
 };
 
 /// Time after a removal in which plans and reports are written too, so its tasks stop.
@@ -113,7 +113,8 @@ impl DiskSpace {
         });
         let margin = margins.min();
         !self.is_full()
-            || margin.is_some_and(|margin| self.has_reserved(encoded_len(&entries) as u64 + margin))
+            || margin
+                .is_some_and(|margin| self.has_reserved(entry::exact_len(entries) as u64 + margin))
     }
 
     /// Returns whether the leader may propose a command of this size.

@@ -18,6 +18,7 @@ use std::{
     },
 };
 
+use muster_codec::EncodeError;
 use muster_core::formats::LOG_FORMAT;
 use muster_types::lock::MutexExt;
 use openraft::{
@@ -203,10 +204,7 @@ impl Log {
         get(&*self.0.store, what, key).map_err(|why| self.read_failed(&why))
     }
 
-    fn put(
-        &self,
-        writes: Result<Vec<Write>, rmp_serde::encode::Error>,
-    ) -> Result<(), StorageError> {
+    fn put(&self, writes: Result<Vec<Write>, EncodeError>) -> Result<(), StorageError> {
         let writes = writes.map_err(|why| self.write_failed(why))?;
         self.0
             .store

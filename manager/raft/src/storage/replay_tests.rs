@@ -9,7 +9,7 @@ mod samples {
     use std::{
         collections::BTreeMap,
         fmt::Write as _,
-        fs, io,
+        fs,
         path::{Path, PathBuf},
         process::Command,
         sync::Arc,
@@ -19,7 +19,7 @@ mod samples {
     use muster_core::{
         apply::apply,
         command::CommandEntry,
-        state::{CommandOutcome, LogPosition, State, snapshot::Snapshot},
+        state::{CommandOutcome, LogPosition, State},
     };
     use muster_types::version::Term;
     use openraft::{EntryPayload, RaftLogReader};
@@ -194,8 +194,7 @@ mod samples {
     /// Returns the digest that `muster info --state-digest` prints.
     fn state_digest(state: &State) -> String {
         let mut encoded = Vec::new();
-        rmp_serde::encode::write_named(&mut encoded as &mut dyn io::Write, &Snapshot::of(state))
-            .unwrap();
+        muster_codec::encode_state(&mut encoded, state).unwrap();
         hex(ring::digest::digest(&SHA256, &encoded))
     }
 
@@ -225,7 +224,7 @@ mod samples {
             let outcome = apply_next(&mut state, *term, command);
             let index = state.applied().index;
             let digest = state_digest(&state);
-            folded.update(&rmp_serde::to_vec_named(&outcome).unwrap());
+            folded.update(&muster_codec::encode(&outcome).unwrap());
             folded.update(digest.as_bytes());
             digests.insert(index, digest);
             if index.is_multiple_of(CHECKPOINT_INTERVAL) {

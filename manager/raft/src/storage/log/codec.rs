@@ -1,6 +1,7 @@
 //! Converts log entries to records and back. The encoding is MessagePack with field names. A
 //! version that does not know a field skips it, if the entry's format allows that.
 
+use muster_codec::EncodeError;
 use muster_core::formats::LOG_FORMAT;
 use openraft::EntryPayload;
 use serde::{Serialize, de::DeserializeOwned};
@@ -58,7 +59,7 @@ fn format_of(entry: &Entry) -> u16 {
     }
 }
 
-pub(super) fn encode_entry(entry: &Entry) -> Result<Vec<Write>, rmp_serde::encode::Error> {
+pub(super) fn encode_entry(entry: &Entry) -> Result<Vec<Write>, EncodeError> {
     let payload = entry::encode_entry(entry)?;
     let format = format_of(entry);
     let pieces: Vec<_> = payload.chunks(PAYLOAD_BYTES_MAX).collect();
@@ -80,11 +81,8 @@ pub(super) fn encode_entry(entry: &Entry) -> Result<Vec<Write>, rmp_serde::encod
         .collect())
 }
 
-pub(super) fn encode_single<T: Serialize>(
-    key: &[u8],
-    value: &T,
-) -> Result<Write, rmp_serde::encode::Error> {
-    let payload = rmp_serde::to_vec_named(value)?;
+pub(super) fn encode_single<T: Serialize>(key: &[u8], value: &T) -> Result<Write, EncodeError> {
+    let payload = muster_codec::encode(value)?;
     let value = record::seal(
         key,
         Record {
@@ -106,7 +104,7 @@ pub(super) fn decode_single<T: DeserializeOwned>(
 ) -> Result<T, DecodeError> {
     let record = record::open(key, sealed)
         .ok_or_else(|| DecodeError::Damaged(format!("{what} has a wrong checksum")))?;
-    rmp_serde::from_slice(record.payload)
+    muster_codec::decode(record.payload)
         .map_err(|_| DecodeError::Damaged(format!("{what} cannot be read")))
 }
 

@@ -13,10 +13,7 @@ use std::{
     path::Path,
 };
 
-use muster_core::state::{
-    State,
-    snapshot::{Snapshot, SnapshotError},
-};
+use muster_core::state::{State, snapshot::SnapshotError};
 
 use crate::{
     platform::disk::{FileIn, Files},
@@ -115,11 +112,9 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let mut out = ChecksumStream::new(BufWriter::new(files.create(path)?));
     out.inner.write_all(&[0; HEADER_BYTES])?;
-    rmp_serde::encode::write_named(&mut out, meta).map_err(io::Error::other)?;
+    muster_codec::encode_into(&mut out, meta).map_err(io::Error::other)?;
     let meta_bytes = u32::try_from(out.bytes).map_err(io::Error::other)?;
-    // Snapshots, backups and digests share one encoder.
-    rmp_serde::encode::write_named(&mut out as &mut dyn Write, &Snapshot::of(state))
-        .map_err(io::Error::other)?;
+    muster_codec::encode_state(&mut out, state).map_err(io::Error::other)?;
     let body_bytes = out.bytes - u64::from(meta_bytes);
     let checksum = out.hasher.finalize();
     let mut file = out
@@ -171,9 +166,9 @@ pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Stat
         .ok()
         .and_then(|meta_bytes| encoded.split_at_checked(meta_bytes))
         .ok_or(ReadError::Damaged("is cut short"))?;
-    let meta = rmp_serde::from_slice(meta).map_err(|_| ReadError::Damaged("cannot be read"))?;
-    let body: Snapshot =
-        rmp_serde::from_slice(body).map_err(|_| ReadError::Damaged("cannot be read"))?;
+    let meta = muster_codec::decode(meta).map_err(|_| ReadError::Damaged("cannot be read"))?;
+    let body =
+        muster_codec::decode_snapshot(body).map_err(|_| ReadError::Damaged("cannot be read"))?;
     drop(encoded);
     let state = body.into_state().map_err(ReadError::State)?;
     Ok((meta, state))
