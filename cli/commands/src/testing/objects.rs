@@ -68,6 +68,8 @@ pub(crate) fn update(
 }
 
 /// Returns an id of 25 characters that begins with `name`.
+///
+/// An id that a command parses must fit into 128 bits, so its name begins with a digit or a letter from `a` to `e`.
 pub(crate) fn id(name: &str) -> String {
     format!("{name:0<25}")
 }
@@ -111,7 +113,7 @@ pub(crate) fn task(service: &v1::Service, slot: u32, name: &str, state: v1::Task
         template_version: service.template_version,
         spec: spec.task,
         host_ports: Vec::new(),
-        node_id: Some(id("n1")),
+        node_id: Some(id("d1")),
         fence: 11,
         desired: match state {
             v1::TaskState::Failed

@@ -51,10 +51,10 @@ pub(super) fn world() -> DaemonState {
             ),
         ],
         services: vec![web, agent],
-        nodes: vec![node("n1", "host1")],
+        nodes: vec![node("d1", "host1")],
         membership: Some(v1::Member {
             cluster_id: id("c1"),
-            node_id: id("n1"),
+            node_id: id("d1"),
             advertise_addr: "10.0.0.1:7377".to_owned(),
             manager: true,
             managers: vec!["10.0.0.1:7377".to_owned()],

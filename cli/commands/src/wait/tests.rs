@@ -16,7 +16,7 @@ use crate::{
     testing::{
         NOW,
         judged::TestJudge,
-        objects::{failed, read_service, rollout, service, task, waiting},
+        objects::{failed, id, read_service, rollout, service, task, waiting},
     },
 };
 
@@ -164,7 +164,7 @@ fn a_task_on_a_node_that_is_down_is_not_taken_to_run() {
     let everywhere = service("--name web --mode global app:1");
     let of_node = |task: &v1::Task, node: &str| v1::Task {
         slot: Some(v1::Slot {
-            slot: Some(v1::slot::Slot::NodeId(crate::testing::objects::id(node))),
+            slot: Some(v1::slot::Slot::NodeId(id(node))),
         }),
         ..task.clone()
     };
@@ -476,7 +476,7 @@ fn an_update_paused_during_a_scale_is_reported_with_its_failures() {
     let two = old(2, "t2");
     let scene = Scenario::after(&moving).at(0, &web, &[&one, &two]);
     let failure = v1::RolloutFailure {
-        task_id: "t3".to_owned(),
+        task_id: id("a3"),
         slot: one.slot.clone(),
         node_id: None,
         at: NOW.millis(),
@@ -491,7 +491,7 @@ fn an_update_paused_during_a_scale_is_reported_with_its_failures() {
     scene.at(1, &web, &[&one, &two]).says(expect![[r#"
         0s going
         1s failed: service web: paused for a reason
-          web.1 (task t3): exit code 3
+          web.1 (task a30000000000): exit code 3
     "#]]);
 }
 
@@ -595,7 +595,7 @@ fn output_of_a_container_moves_no_cursor() {
     let mut web = web("");
     let wrote = "unhealthy: \u{1b}[2J\nservice web converged";
     let failure = v1::RolloutFailure {
-        task_id: "t1".to_owned(),
+        task_id: id("a1"),
         slot: task(&web, 1, "t1", TaskState::Failed).slot,
         node_id: None,
         at: NOW.millis(),

@@ -254,7 +254,7 @@ impl Control for FakeDaemon {
     ) -> RpcResult<v1::CreateNetworkResponse> {
         let spec = request.into_inner().spec.expect("the client sends one");
         let mut world = self.world();
-        let id = objects::id(&format!("w{}", spec.name));
+        let id = objects::id(&format!("b{}", spec.name));
         world.networks_created.push(spec);
         Ok(Response::new(v1::CreateNetworkResponse {
             id,

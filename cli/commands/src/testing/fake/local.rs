@@ -14,7 +14,7 @@ impl Local for FakeDaemon {
     async fn init(&self, request: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
         Ok(Response::new(v1::InitResponse {
             cluster_id: objects::id("c1"),
-            node_id: objects::id("n1"),
+            node_id: objects::id("d1"),
             unlock_key: request
                 .get_ref()
                 .lock_managers
@@ -32,7 +32,7 @@ impl Local for FakeDaemon {
         }
         Ok(Response::new(v1::UnlockResponse {
             cluster_id: objects::id("c1"),
-            node_id: objects::id("n1"),
+            node_id: objects::id("d1"),
         }))
     }
 
@@ -50,7 +50,7 @@ impl Local for FakeDaemon {
         };
         let response = v1::JoinClusterResponse {
             cluster_id: objects::id("c1"),
-            node_id: objects::id("n2"),
+            node_id: objects::id("d2"),
             role: role.into(),
             advertise_addr: "10.0.0.2:7377".to_owned(),
             voter: false,
@@ -78,7 +78,7 @@ impl Local for FakeDaemon {
             backup: None,
             revoke_tokens: false,
             cluster_id: objects::id("c1"),
-            node_id: objects::id("n9"),
+            node_id: objects::id("d9"),
             advertise_addr: "10.0.0.9:7377".to_owned(),
             services: 2,
             nodes: 3,

@@ -173,7 +173,7 @@ fn a_node_keeps_what_is_not_named() {
         [("disk", "ssd"), ("zone", "b")].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let request =
         |availability: v1::Availability, labels: &[(String, String)]| v1::UpdateNodeRequest {
-            node: id("n1"),
+            node: id("d1"),
             version: 3,
             availability: availability.into(),
             labels: labels.iter().cloned().collect(),

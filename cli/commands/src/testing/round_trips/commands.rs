@@ -140,7 +140,7 @@ fn the_use_of_tasks_is_the_difference_between_two_readings() {
     let response = |seconds| v1::StatsResponse {
         tasks: vec![usage("t2", seconds), usage("t1", seconds)],
         problems: vec![v1::NodeProblem {
-            node_id: id("n1"),
+            node_id: id("d1"),
             text: "it does not respond; check the host and its daemon".to_owned(),
         }],
     };

@@ -14,7 +14,7 @@ use super::{
 /// Returns a world where `host1` leads and has tasks. `drained` reports the progress of its drain.
 fn world(drained: Vec<v1::WatchNodeResponse>) -> DaemonState {
     DaemonState {
-        nodes: vec![node("n1", "host1"), node("n2", "host2")],
+        nodes: vec![node("d1", "host1"), node("d2", "host2")],
         drained,
         ..super::world()
     }

@@ -22,7 +22,7 @@ fn failing() -> DaemonState {
         health: health.map(str::to_owned),
         oom_killed: health.is_none(),
     };
-    let mut unhealthy = failed(&web, 1, "t1new", unready);
+    let mut unhealthy = failed(&web, 1, "a1new", unready);
     let status = unhealthy.status.as_mut().unwrap();
     status.exit_code = Some(137);
     status.evidence = Some(left(
@@ -34,7 +34,7 @@ fn failing() -> DaemonState {
         slot: Some(v1::Slot {
             slot: Some(v1::slot::Slot::Number(slot)),
         }),
-        node_id: Some(id("n1")),
+        node_id: Some(id("d1")),
         at: crate::testing::NOW.millis() - u64::from(slot) * 60_000,
         error: error.to_owned(),
         exit_code: Some(137),
@@ -43,13 +43,13 @@ fn failing() -> DaemonState {
     let mut back = rollout("rollback_completed", 10);
     back.failures = vec![
         failure(
-            "t1new",
+            "a1new",
             1,
             unready,
             left(Some("HTTP 503\nbusy"), "no database"),
         ),
         failure(
-            "t7gone",
+            "a7gone",
             3,
             "killed: out of memory (limit 64 MiB)",
             left(None, "loading"),
@@ -70,13 +70,13 @@ fn evidence_of_failed_tasks_is_shown() {
         expect![[r#"
             ID             NAME        IMAGE         NODE      DESIRED STATE   CURRENT STATE              ERROR                              PORTS
             t10000000000   web.1       myapp:1.0.0   host1     Running         Running 5 seconds ago
-            t1new0000000    \_ web.1   myapp:1.0.0   host1     Shutdown        Failed 5 seconds ago       "unhealthy: HTTP 503 busy (exi…"
+            a1new0000000    \_ web.1   myapp:1.0.0   host1     Shutdown        Failed 5 seconds ago       "unhealthy: HTTP 503 busy (exi…"
             t20000000000   web.2       myapp:1.0.0   host1     Running         Starting 5 seconds ago
             t2old0000000    \_ web.2   myapp:1.0.0   host1     Shutdown        Failed about an hour ago   "exit code 3"
             t2older00000    \_ web.2   myapp:1.0.0   host1     Shutdown        Failed 5 seconds ago       "exit code 3"
             t30000000000   web.3       myapp:1.0.0             Running         Pending 2 minutes ago      "no node fits: the only one ha…"
 
-            web.1 (task t1new0000000, 5 seconds ago): unhealthy: HTTP 503 busy
+            web.1 (task a1new0000000, 5 seconds ago): unhealthy: HTTP 503 busy
               exit code 137
               last output:
                 | listening
@@ -84,7 +84,7 @@ fn evidence_of_failed_tasks_is_shown() {
 
             web.3 (task t30000000000, 2 minutes ago): no node fits: the only one has too little cpu (4 requested, 2 free)
 
-            web.3 (task t7gone000000, 3 minutes ago): killed: out of memory (limit 64 MiB)
+            web.3 (task a7gone000000, 3 minutes ago): killed: out of memory (limit 64 MiB)
               exit code 137
               ran out of memory; raise --limit-memory
               last output:
@@ -115,7 +115,7 @@ fn evidence_of_failed_tasks_is_shown() {
         "service ps --quiet web",
         expect![[r#"
         t10000000000
-        t1new0000000
+        a1new0000000
         t20000000000
         t2old0000000
         t2older00000

@@ -24,7 +24,7 @@ fn this_host() {
              PID:               4711
              Engine:            docker 20.10.24
             Node:
-             ID:                n100000000000000000000000
+             ID:                d100000000000000000000000
              Address:           10.0.0.1:7377
              Role:              manager
              Certificate until: 2026-11-23T00:00:00.000Z
@@ -57,7 +57,7 @@ fn this_host() {
     check(
         "init --advertise-addr 10.0.0.1",
         expect![[r#"
-            cluster c100000000000000000000000 initialized: this node (n100000000000000000000000) is its manager, at 10.0.0.1:7377
+            cluster c100000000000000000000000 initialized: this node (d100000000000000000000000) is its manager, at 10.0.0.1:7377
 
             to add a worker to this cluster, run on its host:
 
@@ -149,7 +149,7 @@ fn managers_in_every_state() {
     // The agent also reports the closed port as a sentence.
     let mut taken = v1::Node {
         address: "10.0.0.10:7377".to_owned(),
-        ..with("na", "host10", v1::Role::Worker, None)
+        ..with("da", "host10", v1::Role::Worker, None)
     };
     taken.closed_ports = vec![v1::ClosedPort {
         protocol: v1::Protocol::Tcp.into(),
@@ -159,37 +159,37 @@ fn managers_in_every_state() {
     taken.description.as_mut().unwrap().problems = vec!["port 18123 is already in use".to_owned()];
     let mut nodes = world().nodes;
     nodes.extend([
-        with("n2", "host2", v1::Role::Manager, Some((true, true))),
-        with("n3", "host3", v1::Role::Manager, Some((true, false))),
-        with("n4", "host4", v1::Role::Manager, Some((false, false))),
-        with("n5", "host5", v1::Role::Manager, None),
-        with("n6", "host6", v1::Role::Worker, None),
-        with("n7", "host7", v1::Role::Worker, Some((true, true))),
+        with("d2", "host2", v1::Role::Manager, Some((true, true))),
+        with("d3", "host3", v1::Role::Manager, Some((true, false))),
+        with("d4", "host4", v1::Role::Manager, Some((false, false))),
+        with("d5", "host5", v1::Role::Manager, None),
+        with("d6", "host6", v1::Role::Worker, None),
+        with("d7", "host7", v1::Role::Worker, Some((true, true))),
         v1::Node {
             last_seen: None,
             state: v1::NodeState::Down.into(),
-            ..with("n8", "host8", v1::Role::Worker, None)
+            ..with("d8", "host8", v1::Role::Worker, None)
         },
         v1::Node {
             last_seen: Some(crate::testing::NOW.millis() - 12 * 60_000),
             state: v1::NodeState::Down.into(),
-            ..with("n9", "host9", v1::Role::Worker, None)
+            ..with("d9", "host9", v1::Role::Worker, None)
         },
         taken,
     ]);
     let world = DaemonState { nodes, ..world() };
     expect![[r#"
         ID                            HOSTNAME   STATUS    AVAILABILITY   ROLE      MANAGER STATUS   ADDRESS          ENGINE            VERSION   LAST SEEN
-        n100000000000000000000000 *   host1      Ready     Active         manager   Leader           10.0.0.1:7377    docker 20.10.24   0.1.0
-        na00000000000000000000000     host10     Ready     Active         worker                     10.0.0.10:7377   docker 20.10.24   0.1.0     4 seconds ago
-        n200000000000000000000000     host2      Ready     Active         manager   Reachable        10.0.0.2:7377    docker 20.10.24   0.1.0     4 seconds ago
-        n300000000000000000000000     host3      Ready     Active         manager   Unreachable      10.0.0.3:7377    docker 20.10.24   0.1.0     4 seconds ago
-        n400000000000000000000000     host4      Ready     Active         manager   Learner          10.0.0.4:7377    docker 20.10.24   0.1.0     4 seconds ago
-        n500000000000000000000000     host5      Ready     Active         manager   Learner          10.0.0.5:7377    docker 20.10.24   0.1.0     4 seconds ago
-        n600000000000000000000000     host6      Ready     Active         worker                     10.0.0.6:7377    docker 20.10.24   0.1.0     4 seconds ago
-        n700000000000000000000000     host7      Ready     Active         worker    Leaving          10.0.0.7:7377    docker 20.10.24   0.1.0     4 seconds ago
-        n800000000000000000000000     host8      Down      Active         worker                     10.0.0.8:7377    docker 20.10.24   0.1.0     before the leader changed
-        n900000000000000000000000     host9      Down      Active         worker                     10.0.0.9:7377    docker 20.10.24   0.1.0     12 minutes ago
+        d100000000000000000000000 *   host1      Ready     Active         manager   Leader           10.0.0.1:7377    docker 20.10.24   0.1.0
+        da00000000000000000000000     host10     Ready     Active         worker                     10.0.0.10:7377   docker 20.10.24   0.1.0     4 seconds ago
+        d200000000000000000000000     host2      Ready     Active         manager   Reachable        10.0.0.2:7377    docker 20.10.24   0.1.0     4 seconds ago
+        d300000000000000000000000     host3      Ready     Active         manager   Unreachable      10.0.0.3:7377    docker 20.10.24   0.1.0     4 seconds ago
+        d400000000000000000000000     host4      Ready     Active         manager   Learner          10.0.0.4:7377    docker 20.10.24   0.1.0     4 seconds ago
+        d500000000000000000000000     host5      Ready     Active         manager   Learner          10.0.0.5:7377    docker 20.10.24   0.1.0     4 seconds ago
+        d600000000000000000000000     host6      Ready     Active         worker                     10.0.0.6:7377    docker 20.10.24   0.1.0     4 seconds ago
+        d700000000000000000000000     host7      Ready     Active         worker    Leaving          10.0.0.7:7377    docker 20.10.24   0.1.0     4 seconds ago
+        d800000000000000000000000     host8      Down      Active         worker                     10.0.0.8:7377    docker 20.10.24   0.1.0     before the leader changed
+        d900000000000000000000000     host9      Down      Active         worker                     10.0.0.9:7377    docker 20.10.24   0.1.0     12 minutes ago
         exit code 0
     "#]].assert_eq(&shown(&run(world.clone(), "node ls --no-trunc")));
     let short = run(world.clone(), "node ls");
@@ -200,21 +200,21 @@ fn managers_in_every_state() {
     );
     expect![[r#"
         ID               HOSTNAME   STATUS               AVAILABILITY   MANAGER STATUS   ADDRESS
-        n10000000000 *   host1      Ready                Active         Leader           10.0.0.1:7377
-        na0000000000     host10     Ready, port closed   Active                          10.0.0.10:7377
-        n20000000000     host2      Ready                Active         Reachable        10.0.0.2:7377
-        n30000000000     host3      Ready                Active         Unreachable      10.0.0.3:7377
-        n40000000000     host4      Ready                Active         Learner          10.0.0.4:7377
-        n50000000000     host5      Ready                Active         Learner          10.0.0.5:7377
-        n60000000000     host6      Ready                Active                          10.0.0.6:7377
-        n70000000000     host7      Ready                Active         Leaving          10.0.0.7:7377
-        n80000000000     host8      Down                 Active                          10.0.0.8:7377
-        n90000000000     host9      Down 12 minutes      Active                          10.0.0.9:7377
+        d10000000000 *   host1      Ready                Active         Leader           10.0.0.1:7377
+        da0000000000     host10     Ready, port closed   Active                          10.0.0.10:7377
+        d20000000000     host2      Ready                Active         Reachable        10.0.0.2:7377
+        d30000000000     host3      Ready                Active         Unreachable      10.0.0.3:7377
+        d40000000000     host4      Ready                Active         Learner          10.0.0.4:7377
+        d50000000000     host5      Ready                Active         Learner          10.0.0.5:7377
+        d60000000000     host6      Ready                Active                          10.0.0.6:7377
+        d70000000000     host7      Ready                Active         Leaving          10.0.0.7:7377
+        d80000000000     host8      Down                 Active                          10.0.0.8:7377
+        d90000000000     host9      Down 12 minutes      Active                          10.0.0.9:7377
         exit code 0
     "#]]
     .assert_eq(&shown(&short));
     expect![[r#"
-        ID:                 n300000000000000000000000
+        ID:                 d300000000000000000000000
         Hostname:           host3
         Labels:             zone=a
         Joined:             24 hours ago
@@ -257,7 +257,7 @@ fn managers_in_every_state() {
          PID:               4711
          Engine:            docker 20.10.24
         Node:
-         ID:                n100000000000000000000000
+         ID:                d100000000000000000000000
          Address:           10.0.0.1:7377
          Role:              manager
          Certificate until: 2026-11-23T00:00:00.000Z

@@ -19,7 +19,7 @@ use super::{
 /// `host1` leads, `host2` is a worker.
 fn two_nodes() -> DaemonState {
     let mut world = world();
-    let mut worker = node("n2", "host2");
+    let mut worker = node("d2", "host2");
     worker.role = v1::Role::Worker.into();
     worker.leader = false;
     world.nodes.push(worker);
@@ -31,7 +31,7 @@ fn the_first_of_a_cluster_says_how_others_join() {
     let ran = check(
         "init --advertise-addr 10.0.0.1",
         expect![[r#"
-            cluster c100000000000000000000000 initialized: this node (n100000000000000000000000) is its manager, at 10.0.0.1:7377
+            cluster c100000000000000000000000 initialized: this node (d100000000000000000000000) is its manager, at 10.0.0.1:7377
 
             to add a worker to this cluster, run on its host:
 
@@ -210,7 +210,7 @@ fn a_host_joins() {
         &format!("join --token {} --advertise-addr 10.0.0.2 host1", token()),
     );
     expect![[r#"
-        this node (n200000000000000000000000) has joined cluster c100000000000000000000000 as a worker, at 10.0.0.2:7377
+        this node (d200000000000000000000000) has joined cluster c100000000000000000000000 as a worker, at 10.0.0.2:7377
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
@@ -233,7 +233,7 @@ fn a_host_joins() {
         ),
     );
     expect![[r#"
-        this node (n200000000000000000000000) has joined cluster c100000000000000000000000 as a manager, at 10.0.0.2:7377
+        this node (d200000000000000000000000) has joined cluster c100000000000000000000000 as a manager, at 10.0.0.2:7377
         stderr: it has no vote until it has caught up; `muster node ls` shows when it is Reachable
         stderr: warning: with 2 managers the cluster stops when either one fails; add a third
         exit code 0
@@ -298,7 +298,7 @@ fn nodes_are_promoted_and_demoted() {
     let request = &ran.world.nodes_updated[0];
     assert_eq!(
         (request.node.clone(), request.role(), request.labels.len()),
-        (id("n2"), v1::Role::Manager, 1)
+        (id("d2"), v1::Role::Manager, 1)
     );
 
     let ran = run(two_nodes(), "node promote --detach host2");
@@ -406,7 +406,7 @@ fn nodes_are_removed() {
     assert_eq!(
         ran.world.nodes_removed,
         [v1::RemoveNodeRequest {
-            node: id("n2"),
+            node: id("d2"),
             force: true
         }]
     );

@@ -25,7 +25,7 @@ fn network(name: &str, subnet: &str) -> v1::Network {
         spec: Some((&spec).into()),
         subnet: subnet.to_owned(),
         number: 4_097,
-        gateways: [(id("n1"), subnet.replace("0/20", "1"))].into(),
+        gateways: [(id("d1"), subnet.replace("0/20", "1"))].into(),
         containers: Vec::new(),
     }
 }
@@ -33,13 +33,14 @@ fn network(name: &str, subnet: &str) -> v1::Network {
 /// Returns a cluster with the networks app, which the service db is in, and spare.
 fn with_networks() -> DaemonState {
     let mut db = service("--name db --network name=app,alias=sql postgres:17");
+    db.id = id("db");
     db.virtual_addresses = vec![v1::NetworkAddress {
-        network_id: id("wapp"),
+        network_id: id("bapp"),
         address: "10.64.0.2".to_owned(),
     }];
     let task = |name: &str, address: &str, is_ready| v1::NetworkTask {
         task_id: id(name),
-        node_id: id("n1"),
+        node_id: id("d1"),
         address: address.to_owned(),
         is_ready,
         is_node_down: false,
@@ -56,13 +57,13 @@ fn with_networks() -> DaemonState {
         network("app", "10.64.0.0/20"),
     ];
     world.network_services = vec![v1::NetworkService {
-        network_id: id("wapp"),
-        service_id: id("sdb"),
+        network_id: id("bapp"),
+        service_id: id("db"),
         names: vec!["db".to_owned(), "sql".to_owned()],
         virtual_address: Some("10.64.0.2".to_owned()),
         tasks: vec![
-            task("t5", "10.64.0.3", true),
-            task("t6", "10.64.0.4", false),
+            task("a5", "10.64.0.3", true),
+            task("a6", "10.64.0.4", false),
         ],
         stack: String::new(),
         member_names: Vec::new(),
@@ -81,7 +82,7 @@ fn a_network_is_created() {
     let created = check(
         "network create app",
         expect![[r#"
-        wapp000000000000000000000
+        bapp000000000000000000000
         exit code 0
     "#]],
     );
@@ -97,7 +98,7 @@ fn a_network_is_created() {
          --internal --attachable --label a=b -o encrypted=false --opt com.docker.network.driver.mtu=1400 app",
     );
     expect![[r#"
-        wapp000000000000000000000
+        bapp000000000000000000000
         stderr: warning: node host2 gets no tasks of networks: its kernel is old
         exit code 0
     "#]]
@@ -148,8 +149,8 @@ fn a_container_is_connected_and_disconnected() {
 fn containers_are_shown_with_their_network() {
     let mut world = with_networks();
     world.networks[1].containers = vec![v1::AttachedContainer {
-        task_id: id("t9"),
-        node_id: id("n1"),
+        task_id: id("a9"),
+        node_id: id("d1"),
         address: "10.64.0.9".to_owned(),
         container: Some(v1::ForeignContainer {
             id: "c0ffee".to_owned(),
@@ -160,7 +161,7 @@ fn containers_are_shown_with_their_network() {
     }];
     let pretty = run(world.clone(), "network inspect --pretty app");
     expect![[r#"
-        ID:                 wapp000000000000000000000
+        ID:                 bapp000000000000000000000
         Name:               app
         Labels:             team=app
         Created:            about an hour ago
@@ -172,8 +173,8 @@ fn containers_are_shown_with_their_network() {
         Service:            db
          Aliases:           sql
          Virtual address:   10.64.0.2
-         Task:              10.64.0.3 (task t50000000000 on host1)
-         Task:              10.64.0.4 (task t60000000000 on host1, not ready)
+         Task:              10.64.0.3 (task a50000000000 on host1)
+         Task:              10.64.0.4 (task a60000000000 on host1, not ready)
         Container:          shell
          Aliases:           tools
          Address:           10.64.0.9 (on host1)
@@ -185,7 +186,7 @@ fn containers_are_shown_with_their_network() {
         "network inspect --format '{{json .Containers.c0ffee}}' app",
     );
     expect![[r#"
-        {"Name":"shell","Aliases":["tools"],"NodeID":"n100000000000000000000000","NodeName":"host1","IPv4Address":"10.64.0.9/20"}
+        {"Name":"shell","Aliases":["tools"],"NodeID":"d100000000000000000000000","NodeName":"host1","IPv4Address":"10.64.0.9/20"}
         exit code 0
     "#]].assert_eq(&shown(&object));
 }
@@ -246,8 +247,8 @@ fn lists() {
         "network ls",
         expect![[r#"
         NETWORK ID     NAME      DRIVER    SCOPE     SUBNET          ENCRYPTED
-        wapp00000000   app       overlay   swarm     10.64.0.0/20    true
-        wspare000000   spare     overlay   swarm     10.64.16.0/20   true
+        bapp00000000   app       overlay   swarm     10.64.0.0/20    true
+        bspare000000   spare     overlay   swarm     10.64.16.0/20   true
         exit code 0
     "#]],
     );
@@ -255,22 +256,22 @@ fn lists() {
         "network ls --no-trunc --filter name=app",
         expect![[r#"
         NETWORK ID                  NAME      DRIVER    SCOPE     SUBNET         ENCRYPTED
-        wapp000000000000000000000   app       overlay   swarm     10.64.0.0/20   true
+        bapp000000000000000000000   app       overlay   swarm     10.64.0.0/20   true
         exit code 0
     "#]],
     );
     check(
         "network ls --format json --filter label=team=app",
         expect![[r#"
-            {"ID":"wapp00000000","Name":"app","Driver":"overlay","Scope":"swarm","Subnet":"10.64.0.0/20","Encrypted":"true","Internal":"false","Attachable":"false","IPv6":"false","Labels":"team=app","CreatedAt":"2026-11-21T23:00:00.000Z"}
+            {"ID":"bapp00000000","Name":"app","Driver":"overlay","Scope":"swarm","Subnet":"10.64.0.0/20","Encrypted":"true","Internal":"false","Attachable":"false","IPv6":"false","Labels":"team=app","CreatedAt":"2026-11-21T23:00:00.000Z"}
             exit code 0
         "#]],
     );
     check(
         "network list --quiet --filter driver=overlay --filter scope=swarm",
         expect![[r#"
-            wapp00000000
-            wspare000000
+            bapp00000000
+            bspare000000
             exit code 0
         "#]],
     );
@@ -305,7 +306,7 @@ fn networks_in_full() {
         expect![[r#"
             [
               {
-                "ID": "wapp000000000000000000000",
+                "ID": "bapp000000000000000000000",
                 "Version": {
                   "Index": 5
                 },
@@ -330,29 +331,29 @@ fn networks_in_full() {
                 },
                 "Gateways": [
                   {
-                    "NodeID": "n100000000000000000000000",
+                    "NodeID": "d100000000000000000000000",
                     "NodeName": "host1",
                     "Addr": "10.64.0.1"
                   }
                 ],
                 "Services": {
                   "db": {
-                    "ID": "sdb0000000000000000000000",
+                    "ID": "db00000000000000000000000",
                     "VIP": "10.64.0.2",
                     "Aliases": [
                       "sql"
                     ],
                     "Tasks": [
                       {
-                        "ID": "t500000000000000000000000",
-                        "NodeID": "n100000000000000000000000",
+                        "ID": "a500000000000000000000000",
+                        "NodeID": "d100000000000000000000000",
                         "NodeName": "host1",
                         "Addr": "10.64.0.3",
                         "Ready": true
                       },
                       {
-                        "ID": "t600000000000000000000000",
-                        "NodeID": "n100000000000000000000000",
+                        "ID": "a600000000000000000000000",
+                        "NodeID": "d100000000000000000000000",
                         "NodeName": "host1",
                         "Addr": "10.64.0.4",
                         "Ready": false
@@ -369,7 +370,7 @@ fn networks_in_full() {
     check(
         "network inspect --pretty app",
         expect![[r#"
-        ID:                 wapp000000000000000000000
+        ID:                 bapp000000000000000000000
         Name:               app
         Labels:             team=app
         Created:            about an hour ago
@@ -381,8 +382,8 @@ fn networks_in_full() {
         Service:            db
          Aliases:           sql
          Virtual address:   10.64.0.2
-         Task:              10.64.0.3 (task t50000000000 on host1)
-         Task:              10.64.0.4 (task t60000000000 on host1, not ready)
+         Task:              10.64.0.3 (task a50000000000 on host1)
+         Task:              10.64.0.4 (task a60000000000 on host1, not ready)
         exit code 0
     "#]],
     );
@@ -441,7 +442,7 @@ fn only_unused_networks_are_pruned() {
         exit code 0
     "#]],
     );
-    assert_eq!(removed.networks_removed, [id("wspare")]);
+    assert_eq!(removed.networks_removed, [id("bspare")]);
     let kept = check(
         "network prune",
         expect![[r#"
@@ -489,7 +490,7 @@ fn a_service_shows_its_networks() {
     check(
         "service inspect --format '{{json .Endpoint}} {{json .Spec.TaskTemplate.Networks}}' db",
         expect![[r#"
-            {"Spec":{"Mode":"vip","Ports":[]},"Ports":[],"VirtualIPs":[{"NetworkID":"wapp000000000000000000000","Addr":"10.64.0.2"}],"ClosedPorts":null} [{"Target":"app","Aliases":["sql"]}]
+            {"Spec":{"Mode":"vip","Ports":[]},"Ports":[],"VirtualIPs":[{"NetworkID":"bapp000000000000000000000","Addr":"10.64.0.2"}],"ClosedPorts":null} [{"Target":"app","Aliases":["sql"]}]
             exit code 0
         "#]],
     );
@@ -507,9 +508,9 @@ fn a_service_shows_its_networks() {
 fn a_task_shows_its_addresses() {
     let mut world = with_networks();
     let db = world.services.last().expect("db").clone();
-    let mut task = task(&db, 1, "t5", v1::TaskState::Running);
+    let mut task = task(&db, 1, "a5", v1::TaskState::Running);
     task.addresses = vec![v1::NetworkAddress {
-        network_id: id("wapp"),
+        network_id: id("bapp"),
         address: "10.64.0.3".to_owned(),
     }];
     world.tasks.push(task);

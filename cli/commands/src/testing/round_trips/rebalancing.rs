@@ -17,8 +17,8 @@ fn one_move(service: &v1::Service, task: &v1::Task) -> wire::Move {
         service_id: service.id.clone(),
         service_name: task.service_name.clone(),
         slot: task.slot.clone(),
-        from: id("n1"),
-        to: id("n2"),
+        from: id("d1"),
+        to: id("d2"),
     }
 }
 
@@ -45,7 +45,7 @@ fn response(tasks: &[(ProgressState, &str)]) -> v1::WatchMovesResponse {
 }
 
 fn world(rebalance: v1::RebalanceResponse, moved: Vec<v1::WatchMovesResponse>) -> DaemonState {
-    let nodes = vec![node("n1", "host1"), node("n2", "host2")];
+    let nodes = vec![node("d1", "host1"), node("d2", "host2")];
     DaemonState {
         nodes,
         rebalance,
@@ -211,11 +211,11 @@ fn a_rebalance_without_moves_gives_the_reason() {
 fn nodes_that_share_a_hostname_are_distinguished() {
     let web = service("--name web --replicas 2 myapp:1");
     let one = task(&web, 1, "t1", TaskState::Running);
-    let nodes = vec![node("n1", "vm"), node("n2", "vm"), node("n3", "host3")];
+    let nodes = vec![node("d1", "vm"), node("d2", "vm"), node("d3", "host3")];
     let world = DaemonState {
         nodes,
         ..world(plan(vec![one_move(&web, &one)]), Vec::new())
     };
     let ran = run(world, "rebalance --dry-run --format '{{.From}} {{.To}}'");
-    assert_eq!(ran.stdout, format!("{} {}\n", id("n1"), id("n2")));
+    assert_eq!(ran.stdout, format!("{} {}\n", id("d1"), id("d2")));
 }

@@ -67,7 +67,7 @@ fn a_backup_is_made_and_restored() {
     let typed = FakeEnvironment::default().replies(&["correct horse"]);
     let ran = run_within(&typed, none.clone(), &restore);
     expect![[r#"
-        cluster c100000000000000000000000 is restored from the backup, with 2 services and 3 nodes: this node (n900000000000000000000000) is its only manager, at 10.0.0.9:7377
+        cluster c100000000000000000000000 is restored from the backup, with 2 services and 3 nodes: this node (d900000000000000000000000) is its only manager, at 10.0.0.9:7377
 
         to add a manager to this cluster, run on its host:
 

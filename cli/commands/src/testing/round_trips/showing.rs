@@ -80,7 +80,7 @@ fn tasks_of_nodes_that_are_gone() {
         id: id("t4"),
         created_at: lost.created_at - 1,
         desired: v1::DesiredState::Shutdown.into(),
-        node_id: Some(id("n9")),
+        node_id: Some(id("d9")),
         node_hostname: Some("host9".to_owned()),
         status: Some(v1::TaskStatus {
             state: v1::TaskState::Shutdown.into(),
@@ -178,7 +178,7 @@ fn nodes() {
         "node ls",
         expect![[r#"
             ID               HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ADDRESS
-            n10000000000 *   host1      Ready     Active         Leader           10.0.0.1:7377
+            d10000000000 *   host1      Ready     Active         Leader           10.0.0.1:7377
             exit code 0
         "#]],
     );
@@ -216,7 +216,7 @@ fn nodes() {
     check(
         "node inspect --pretty",
         expect![[r#"
-            ID:                 n100000000000000000000000
+            ID:                 d100000000000000000000000
             Hostname:           host1
             Labels:             zone=a
             Joined:             24 hours ago
@@ -413,7 +413,7 @@ fn output_of_containers() {
     let line = |text: &str, stderr: bool| v1::LogLine {
         task_id: id("t1"),
         task_name: "web.1".to_owned(),
-        node_id: id("n1"),
+        node_id: id("d1"),
         stderr,
         text: text.as_bytes().to_vec(),
         timestamp: String::new(),
@@ -467,7 +467,7 @@ fn notices_about_a_log_name_their_task() {
     let of_task = v1::LogLine {
         task_id: id("t1"),
         task_name: "web.1".to_owned(),
-        node_id: id("n1"),
+        node_id: id("d1"),
         text: b"web.1: the log cannot be read: \x1b[2J\0 gone\n".to_vec(),
         ..of_service.clone()
     };
@@ -488,7 +488,7 @@ fn logs_that_are_followed_outlive_a_leader() {
     let line = |text: &str, nanos: u32| v1::LogLine {
         task_id: id("t1"),
         task_name: "web.1".to_owned(),
-        node_id: id("n1"),
+        node_id: id("d1"),
         text: format!("{text}\n").into_bytes(),
         timestamp: format!("2026-11-22T00:00:00.{nanos:09}Z"),
         ..v1::LogLine::default()
@@ -568,7 +568,7 @@ fn paused_rollouts_and_closed_ports_are_noted() {
             port: 8123,
             error: None,
         }),
-        node_id: id("n5"),
+        node_id: id("d5"),
         node_name: "host5".to_owned(),
     }];
     expect![[r#"
@@ -581,7 +581,7 @@ fn paused_rollouts_and_closed_ports_are_noted() {
         "service inspect --format '{{json .Endpoint.ClosedPorts}}' a",
     );
     expect![[r#"
-        [{"Protocol":"tcp","PublishedPort":8123,"NodeID":"n500000000000000000000000","NodeName":"host5","Err":null}]
+        [{"Protocol":"tcp","PublishedPort":8123,"NodeID":"d500000000000000000000000","NodeName":"host5","Err":null}]
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));

@@ -76,7 +76,7 @@ fn the_logs_of_a_stack_take_one_request_which_outlives_a_leader() {
     let line = |task: &str, nanos: u32| v1::LogLine {
         task_id: id(task),
         task_name: format!("shop_{task}.1"),
-        node_id: id("n1"),
+        node_id: id("d1"),
         text: format!("{nanos}\n").into_bytes(),
         timestamp: format!("2026-11-22T00:00:00.{nanos:09}Z"),
         ..v1::LogLine::default()

@@ -93,11 +93,11 @@ fn an_update_that_is_rolled_back_fails_with_its_evidence() {
     web.version = 30;
     let mut back = rollout("rollback_completed", web.template_version);
     back.failures.push(v1::RolloutFailure {
-        task_id: id("t9"),
+        task_id: id("a9"),
         slot: Some(v1::Slot {
             slot: Some(v1::slot::Slot::Number(1)),
         }),
-        node_id: Some(id("n1")),
+        node_id: Some(id("d1")),
         at: back.started_at,
         error: "unhealthy: HTTP 503".to_owned(),
         exit_code: Some(137),
@@ -116,7 +116,7 @@ fn an_update_that_is_rolled_back_fails_with_its_evidence() {
         web
         stderr: web: 0 of 1 running, 1 waiting
         stderr: muster: service web: rollback_completed for a reason
-        stderr:   web.1 (task t90000000000): unhealthy: HTTP 503
+        stderr:   web.1 (task a90000000000): unhealthy: HTTP 503
         stderr:     exit code 137
         stderr:     ran out of memory; raise --limit-memory
         stderr:     last output:
@@ -257,7 +257,7 @@ fn a_port_in_use_on_a_node_causes_a_warning() {
             port: 8123,
             error: None,
         }),
-        node_id: id("n5"),
+        node_id: id("d5"),
         node_name: "host5".to_owned(),
     }];
     let warning = "warning: port 8123 is closed on host5: another process uses it there and gets \
@@ -346,10 +346,10 @@ fn only_the_final_report_prints_a_long_error_in_full() {
     web.version = 30;
     web.template_version = 20;
     let failures: Vec<v1::Task> = (1..=2)
-        .map(|slot| failed(&web, slot, &format!("t{slot}"), &error))
+        .map(|slot| failed(&web, slot, &format!("a{slot}"), &error))
         .collect();
     let failure = |slot: u32| v1::RolloutFailure {
-        task_id: id(&format!("t{slot}")),
+        task_id: id(&format!("a{slot}")),
         slot: Some(v1::Slot {
             slot: Some(v1::slot::Slot::Number(slot)),
         }),
@@ -389,7 +389,7 @@ fn only_the_final_report_prints_a_long_error_in_full() {
         stderr: web: 1 of 2 rolled back; 1 waiting
         stderr: web: 1 of 2 running, 1 waiting
         stderr: muster: service web: rolled back: 2 of 2 tasks failed
-        stderr:   web.1 (task t10000000000), likewise web.2: ERROR
+        stderr:   web.1 (task a10000000000), likewise web.2: ERROR
         stderr: the service runs its previous spec again; `muster service ps web` shows the tasks that failed
         exit code 1
     "#]]
