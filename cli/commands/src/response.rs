@@ -32,7 +32,15 @@ pub(crate) fn required<W, D: TryFrom<W, Error = ConvertError>>(
     read(what, wire.ok_or_else(|| missing(what))?)
 }
 
-/// Converts a list of objects.
+/// Converts each part of a list to its domain type.
+pub(crate) fn read_each<W, D: TryFrom<W, Error = ConvertError>>(
+    what: &str,
+    wire: Vec<W>,
+) -> Result<Vec<D>, Error> {
+    wire.into_iter().map(|part| read(what, part)).collect()
+}
+
+/// Converts a list of objects to their views.
 pub fn all<W, D: TryFrom<W, Error = Error>>(wire: Vec<W>) -> Result<Vec<D>, Error> {
     wire.into_iter().map(D::try_from).collect()
 }

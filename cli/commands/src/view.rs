@@ -1,8 +1,9 @@
-//! Objects as commands show them. Each module has one view, its conversion from the wire, and its JSON.
+//! Objects as commands show them. Each module has the JSON of one object. If no domain type fits the response, it also
+//! has a view and its conversion from the wire.
 //!
-//! A view holds domain types for specs, states and slots. It is not the managers' stored object: a response omits the
-//! planner's state, and adds what the leader has observed. Ids stay strings, because commands only compare, shorten and
-//! print them.
+//! A view holds domain types for specs, states, slots, addresses and failures. It is not the managers' stored object: a
+//! response omits the planner's state, and adds what the leader has observed. A view's own ids stay strings, because
+//! commands only compare, shorten and print them.
 //!
 //! The JSON has the structure and names of the Docker Engine API: durations in nanoseconds, memory in bytes, CPU in
 //! billionths of a core. Fields that this API does not have (probes of the agent, pins, evidence) are added. Unset
@@ -20,7 +21,6 @@ pub mod task;
 
 pub use cluster::ClusterSummary;
 pub use file::{FileDetails, FileView};
-pub use network::NetworkView;
 pub use node::{ManagerStatus, NodeView};
 pub use service::ServiceView;
 pub use task::TaskView;

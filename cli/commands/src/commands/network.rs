@@ -10,14 +10,9 @@ pub mod rm;
 
 use clap::Subcommand;
 use muster_proto::v1;
+use muster_types::network::{Network, NetworkService};
 
-use crate::{
-    connect::Daemon,
-    context::Context,
-    error::Error,
-    response,
-    view::{NetworkView, network::NetworkServiceView},
-};
+use crate::{connect::Daemon, context::Context, error::Error, response};
 
 /// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
@@ -47,28 +42,19 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 
 impl Daemon {
     /// Finds a network by its name, its id or a prefix of its id. Also returns its services.
-    pub async fn network(
-        &self,
-        network: &str,
-    ) -> Result<(NetworkView, Vec<NetworkServiceView>), Error> {
+    pub async fn network(&self, network: &str) -> Result<(Network, Vec<NetworkService>), Error> {
         let request = v1::GetNetworkRequest {
             network: network.to_owned(),
         };
         let response = self.control().get_network(request).await?.into_inner();
-        let network = response
-            .network
-            .ok_or_else(|| response::missing("the network"))?
-            .try_into()?;
-        let members = response
-            .services
-            .into_iter()
-            .map(NetworkServiceView::try_from);
-        Ok((network, members.collect::<Result<_, _>>()?))
+        let network = response::required("the network", response.network)?;
+        let services = response::read_each("a service in a network", response.services)?;
+        Ok((network, services))
     }
 
-    pub async fn networks(&self) -> Result<Vec<NetworkView>, Error> {
+    pub async fn networks(&self) -> Result<Vec<Network>, Error> {
         let request = v1::ListNetworksRequest {};
         let response = self.control().list_networks(request).await?.into_inner();
-        response::all(response.networks)
+        response::read_each("a network", response.networks)
     }
 }

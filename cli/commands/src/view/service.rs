@@ -4,24 +4,25 @@
 use muster_proto::v1;
 use muster_types::{
     endpoint::{ClosedReason, PortConfig},
+    network::NetworkAddress,
     progress::EarlierRollout,
     resources::Limits,
-    rollout::{PauseReason, RolloutState},
+    rollout::{PauseReason, RolloutFailure, RolloutState},
     service::ServiceSpec,
-    task::{Evidence, Slot},
+    task::Evidence,
     time::Timestamp,
 };
 use serde_json::{Value, json};
 
 use super::{
     closed_ports::ClosedOn,
-    network::AddressView,
+    network::read_addresses,
     spec::{endpoint, limits, ports, set, spec},
 };
 use crate::{
     error::Error,
     format::text::one_line,
-    response::{all, read, required, unreadable},
+    response::{read, required, unreadable},
 };
 
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ pub struct ServiceView {
     /// Ports as allocated.
     pub ports: Vec<PortConfig>,
     /// Address of the service in each of its networks. Empty if its name leads to its tasks.
-    pub virtual_addresses: Vec<AddressView>,
+    pub virtual_addresses: Vec<NetworkAddress>,
     pub template_version: u64,
     pub rollout: Option<RolloutView>,
     /// Set for jobs only.
@@ -56,22 +57,10 @@ pub struct RolloutView {
     pub completed_at: Option<Timestamp>,
     pub done: usize,
     pub failed: usize,
-    pub failures: Vec<FailureView>,
+    pub failures: Vec<RolloutFailure>,
     pub message: String,
     /// The canaries work, and the rollout waits for their promotion.
     pub awaits_promotion: bool,
-}
-
-/// A task that failed during a rollout, and its evidence.
-#[derive(Clone, Debug)]
-pub struct FailureView {
-    pub task_id: String,
-    pub slot: Slot,
-    pub node_id: Option<String>,
-    pub at: Timestamp,
-    pub error: String,
-    pub exit_code: Option<i32>,
-    pub evidence: Option<Evidence>,
 }
 
 impl ServiceView {
@@ -101,7 +90,7 @@ impl RolloutView {
     pub fn reason(&self, service: &str) -> String {
         self.failures.iter().fold(
             self.message.clone(),
-            |message, FailureView { slot, error, .. }| {
+            |message, RolloutFailure { slot, error, .. }| {
                 // One error may be the beginning of another.
                 let is_boundary = |rest: &str| rest.is_empty() || rest.starts_with("; ");
                 match message.split_once(&format!("; first {service}.{slot}: {error}")) {
@@ -125,7 +114,7 @@ impl TryFrom<v1::Service> for ServiceView {
             spec: required("a service's spec", service.spec)?,
             previous: service.previous_spec.map(read_spec).transpose()?,
             ports: read_ports(service.ports)?,
-            virtual_addresses: all(service.virtual_addresses)?,
+            virtual_addresses: read_addresses(&service.virtual_addresses)?,
             template_version: service.template_version,
             rollout: service.rollout.map(RolloutView::try_from).transpose()?,
             run: service.run,
@@ -155,7 +144,11 @@ impl TryFrom<v1::Rollout> for RolloutView {
             completed_at: rollout.completed_at.map(Timestamp::from_millis),
             done: rollout.done.len(),
             failed: rollout.failed.len(),
-            failures: all(rollout.failures)?,
+            failures: rollout
+                .failures
+                .into_iter()
+                .map(read_failure)
+                .collect::<Result<_, _>>()?,
             message: one_line(&rollout.message),
             awaits_promotion: rollout.hold.as_deref() == Some(PauseReason::Canary.as_str()),
         })
@@ -169,20 +162,21 @@ pub(crate) fn rollout_state(text: &str) -> Result<RolloutState, Error> {
         .ok_or_else(|| unreadable("a rollout's state", text))
 }
 
-impl TryFrom<v1::RolloutFailure> for FailureView {
-    type Error = Error;
-
-    fn try_from(failure: v1::RolloutFailure) -> Result<Self, Error> {
-        Ok(Self {
-            task_id: failure.task_id,
-            slot: required("a failure's slot", failure.slot)?,
-            node_id: failure.node_id,
-            at: Timestamp::from_millis(failure.at),
-            error: one_line(&failure.error),
-            exit_code: failure.exit_code,
-            evidence: failure.evidence.map(Evidence::from),
-        })
-    }
+/// Reads a task's failure. The error may contain output of the container, so control characters are replaced.
+pub(crate) fn read_failure(failure: v1::RolloutFailure) -> Result<RolloutFailure, Error> {
+    let node_id = failure.node_id.as_deref().map(str::parse).transpose();
+    Ok(RolloutFailure {
+        task_id: failure
+            .task_id
+            .parse()
+            .map_err(|why| unreadable("a failure's task", why))?,
+        slot: required("a failure's slot", failure.slot)?,
+        node_id: node_id.map_err(|why| unreadable("a failure's node", why))?,
+        at: Timestamp::from_millis(failure.at),
+        error: one_line(&failure.error),
+        exit_code: failure.exit_code,
+        evidence: failure.evidence.map(Evidence::from).map(Box::new),
+    })
 }
 
 /// Returns the JSON of `inspect`.
@@ -217,10 +211,10 @@ fn job_status(run: &v1::JobRun) -> Value {
 }
 
 fn address(
-    AddressView {
+    NetworkAddress {
         network_id,
         address,
-    }: &AddressView,
+    }: &NetworkAddress,
 ) -> Value {
     json!({"NetworkID": network_id, "Addr": address.to_string()})
 }
@@ -259,8 +253,8 @@ fn update_status(rollout: &RolloutView) -> Value {
     })
 }
 
-fn failure(failure: &FailureView) -> Value {
-    let evidence = failure.evidence.as_ref();
+fn failure(failure: &RolloutFailure) -> Value {
+    let evidence = failure.evidence.as_deref();
     json!({
         "TaskID": failure.task_id,
         "Slot": failure.slot.to_string(),

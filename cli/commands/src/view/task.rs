@@ -4,17 +4,18 @@
 use muster_proto::v1;
 use muster_types::{
     endpoint::PortConfig,
+    network::NetworkAddress,
     task::{Slot, TaskSpec, TaskStatus},
     task_state::DesiredState,
     time::Timestamp,
     waiting::{WaitingOn, WaitingReason},
 };
 
-use super::{network::AddressView, service::read_ports};
+use super::{network::read_addresses, service::read_ports};
 use crate::{
     error::Error,
     format::text::one_line,
-    response::{all, read, required},
+    response::{read, required},
 };
 
 #[derive(Clone, Debug)]
@@ -29,7 +30,7 @@ pub struct TaskView {
     pub spec: TaskSpec,
     pub host_ports: Vec<PortConfig>,
     /// Address in each network of `spec`, in the same order. Empty until the task has a node.
-    pub addresses: Vec<AddressView>,
+    pub addresses: Vec<NetworkAddress>,
     pub node_id: Option<String>,
     pub desired: DesiredState,
     pub status: TaskStatus,
@@ -186,7 +187,7 @@ impl TryFrom<v1::Task> for TaskView {
             template_version: task.template_version,
             spec: required("a task's spec", task.spec)?,
             host_ports: read_ports(task.host_ports)?,
-            addresses: all(task.addresses)?,
+            addresses: read_addresses(&task.addresses)?,
             node_id: task.node_id,
             desired,
             // The messages may contain output of the container.

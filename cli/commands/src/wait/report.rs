@@ -3,7 +3,7 @@
 
 use muster_types::{
     progress::{ServiceOutcome, SlotPhase},
-    rollout::RolloutState,
+    rollout::{RolloutFailure, RolloutState},
     show::{self, counted},
     task::Slot,
     task_state::TaskState,
@@ -16,10 +16,7 @@ use crate::{
         problem::{self, TaskProblem},
         text::Truncate,
     },
-    view::{
-        ServiceView, TaskView,
-        service::{FailureView, RolloutView},
-    },
+    view::{ServiceView, TaskView, service::RolloutView},
 };
 
 /// Returns the message for the outcome of a change, as an error if the change is stuck. Returns `None`
@@ -139,14 +136,21 @@ fn rollout(name: &str, rollout: &RolloutView) -> String {
 }
 
 #[must_use]
-pub fn failed_task(name: &str, failure: &FailureView) -> TaskProblem {
+pub fn failed_task(name: &str, failure: &RolloutFailure) -> TaskProblem {
     TaskProblem {
         name: format!("{name}.{}", failure.slot),
-        detail: format!(" (task {})", Truncate::Short.id(&failure.task_id)),
+        detail: format!(
+            " (task {})",
+            Truncate::Short.id(&failure.task_id.to_string())
+        ),
         text: failure.error.clone(),
         left: evidence::lines(
-            UnnamedCode::of_error(&failure.error, failure.exit_code, failure.evidence.as_ref()),
-            failure.evidence.as_ref(),
+            UnnamedCode::of_error(
+                &failure.error,
+                failure.exit_code,
+                failure.evidence.as_deref(),
+            ),
+            failure.evidence.as_deref(),
         ),
     }
 }

@@ -1,6 +1,9 @@
 //! `muster network inspect`.
 
-use muster_types::{network::MTU, time::Timestamp};
+use muster_types::{
+    network::{MTU, Network, NetworkService},
+    time::Timestamp,
+};
 
 use crate::{
     context::{BatchOutcome, Context},
@@ -8,9 +11,13 @@ use crate::{
     flags::inspect::InspectFlags,
     format::{
         lines::Lines,
-        text::{Truncate, ago, labels},
+        text::{Truncate, ago, labels, one_line},
     },
-    view::{self, NetworkView, NodeView, network::NetworkServiceView, node},
+    view::{
+        self, NodeView,
+        network::{container_aliases, service_aliases, service_name},
+        node,
+    },
 };
 
 /// Show detailed information about networks
@@ -50,8 +57,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn pretty(
-    network: &NetworkView,
-    members: &[NetworkServiceView],
+    network: &Network,
+    members: &[NetworkService],
     nodes: &[NodeView],
     now: Timestamp,
 ) -> String {
@@ -59,7 +66,7 @@ fn pretty(
     let on = |is_on: bool| if is_on { "true" } else { "" };
     let mut lines = Lines::new();
     lines
-        .top("ID", &network.id)
+        .top("ID", network.id)
         .top("Name", &spec.name)
         .top("Labels", labels(&spec.labels))
         .top("Created", ago(network.created_at, now))
@@ -73,28 +80,28 @@ fn pretty(
         .top("MTU", spec.mtu.unwrap_or(MTU));
     lines.heading("Gateways");
     for (id, address) in &network.gateways {
-        lines.under(&node::name(nodes, id), address);
+        lines.under(&node::name(nodes, &id.to_string()), address);
     }
     for member in members {
-        lines.top("Service", &member.name);
-        lines.under("Aliases", member.aliases.join(", "));
+        lines.top("Service", service_name(member));
+        lines.under("Aliases", service_aliases(member).join(", "));
         let address = member.virtual_address.map(|address| address.to_string());
         lines.under("Virtual address", address.unwrap_or_default());
         for task in &member.tasks {
             let state = if task.is_ready { "" } else { ", not ready" };
-            let id = Truncate::Short.id(&task.id);
-            let node = node::name(nodes, &task.node_id);
+            let id = Truncate::Short.id(&task.task_id.to_string());
+            let node = node::name(nodes, &task.node_id.to_string());
             lines.under(
                 "Task",
                 format_args!("{} (task {id} on {node}{state})", task.address),
             );
         }
     }
-    for other in &network.containers {
-        lines.top("Container", &other.name);
-        lines.under("Aliases", other.aliases.join(", "));
-        let node = node::name(nodes, &other.node_id);
-        lines.under("Address", format_args!("{} (on {node})", other.address));
+    for attached in &network.containers {
+        lines.top("Container", one_line(&attached.container.name));
+        lines.under("Aliases", container_aliases(&attached.container).join(", "));
+        let node = node::name(nodes, &attached.node_id.to_string());
+        lines.under("Address", format_args!("{} (on {node})", attached.address));
     }
     lines.text()
 }

@@ -1,6 +1,7 @@
 //! `muster network ls`.
 
 use muster_docker::network::{DRIVER, SCOPE};
+use muster_types::network::Network;
 
 use crate::{
     context::Context,
@@ -10,7 +11,6 @@ use crate::{
         list::{Column, List, ListFlags},
         text::{Truncate, labels},
     },
-    view::NetworkView,
 };
 
 /// List networks
@@ -62,10 +62,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.shape.print(&list, context.out)
 }
 
-fn passes(network: &NetworkView, filters: &Filters) -> bool {
+fn passes(network: &Network, filters: &Filters) -> bool {
     let spec = &network.spec;
     filters.any("name", |name| spec.name.starts_with(name))
-        && filters.any("id", |id| network.id.starts_with(id))
+        && filters.any("id", |id| network.id.to_string().starts_with(id))
         && filters.any("driver", |driver| driver == DRIVER)
         && filters.any("scope", |scope| scope == SCOPE)
         && filters.all("label", |filter_value| {
@@ -73,10 +73,10 @@ fn passes(network: &NetworkView, filters: &Filters) -> bool {
         })
 }
 
-fn row(network: &NetworkView, truncate: Truncate) -> Vec<String> {
+fn row(network: &Network, truncate: Truncate) -> Vec<String> {
     let spec = &network.spec;
     vec![
-        truncate.id(&network.id),
+        truncate.id(&network.id.to_string()),
         spec.name.clone(),
         DRIVER.to_owned(),
         SCOPE.to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_proto::v1;
-use muster_types::show::counted;
+use muster_types::{network::Network, show::counted};
 
 use super::rm::remove;
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     environment::{CommandEnvironment, terminal},
     error::Error,
     filter::{self, Filter, Filters},
-    view::{NetworkView, ServiceView},
+    view::ServiceView,
 };
 
 /// Remove all networks that no service uses
@@ -49,7 +49,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut each = BatchOutcome::default();
     for network in &unused {
         // Another network may have got the name in the meantime.
-        let outcome = match remove(&daemon, &network.id, context.out).await {
+        let outcome = match remove(&daemon, &network.id.to_string(), context.out).await {
             Ok(()) => context.out.line(&network.spec.name),
             Err(error) => Err(error),
         };
@@ -60,7 +60,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns the networks that no service needs, in order of their names. The managers check each one
 /// again when it is removed.
-async fn unused(daemon: &Daemon) -> Result<Vec<NetworkView>, Error> {
+async fn unused(daemon: &Daemon) -> Result<Vec<Network>, Error> {
     let request = v1::ListServicesRequest {};
     let response = daemon.control().list_services(request).await?.into_inner();
     let mut used = BTreeSet::new();

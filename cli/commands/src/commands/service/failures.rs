@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use muster_types::{show::counted, task::Slot, time::Timestamp};
+use muster_types::{rollout::RolloutFailure, show::counted, task::Slot, time::Timestamp};
 
 use super::tasks::TableOptions;
 use crate::{
@@ -16,16 +16,16 @@ use crate::{
         problem::{TaskProblem, merged},
         text::{ago, one_line},
     },
-    view::{ServiceView, TaskView, service::FailureView},
+    view::{ServiceView, TaskView},
 };
 
 /// Maximum number of notes. The newest are shown, and more would add no information.
 const SHOWN_MAX: usize = 8;
 
 /// A note about one task.
-struct Note<'a> {
+struct Note {
     name: String,
-    task_id: &'a str,
+    task_id: String,
     at: Timestamp,
     text: String,
     left: Vec<String>,
@@ -39,8 +39,8 @@ pub fn text(services: &[ServiceView], shown: &[&TaskView], layout: &TableOptions
         let failures = service.rollout.iter().flat_map(|rollout| &rollout.failures);
         failures.filter_map(|failure| of_rollout(service, failure))
     });
-    let mut all: Vec<Note<'_>> = of_rollouts
-        .filter(|note| layout.filters.is_empty() || rows.contains(note.task_id))
+    let mut all: Vec<Note> = of_rollouts
+        .filter(|note| layout.filters.is_empty() || rows.contains(note.task_id.as_str()))
         .collect();
     all.extend(
         last_failures(shown)
@@ -53,9 +53,9 @@ pub fn text(services: &[ServiceView], shown: &[&TaskView], layout: &TableOptions
             .filter(|task| task.is_active())
             .filter_map(|task| of_waiting(task, layout)),
     );
-    all.sort_by_key(|note| (Reverse(note.at), note.task_id));
+    all.sort_by_key(|note| (Reverse(note.at), note.task_id.clone()));
     let mut reported = BTreeSet::new();
-    all.retain(|note| reported.insert(note.task_id));
+    all.retain(|note| reported.insert(note.task_id.clone()));
     let all = merged(all.into_iter().map(|note| problem(note, layout)).collect());
     let each: String = all.iter().take(SHOWN_MAX).map(block).collect();
     match all.len().saturating_sub(SHOWN_MAX) {
@@ -87,26 +87,26 @@ fn last_failures<'a>(shown: &[&'a TaskView]) -> Vec<&'a TaskView> {
 }
 
 /// Returns `None` if the row shows everything.
-fn of_failed<'a>(task: &'a TaskView, layout: &TableOptions) -> Option<Note<'a>> {
+fn of_failed(task: &TaskView, layout: &TableOptions) -> Option<Note> {
     let error = task.failure();
     let evidence = task.status.evidence.as_deref();
     let left_something = evidence.is_some_and(|evidence| !evidence::left(evidence).is_empty());
     (left_something || layout.cut_error(task).is_some()).then(|| Note {
         name: task.name(),
-        task_id: &task.id,
+        task_id: task.id.clone(),
         at: task.status.at,
         text: one_line(error),
         left: evidence::lines(UnnamedCode::of_task(&task.status), evidence),
     })
 }
 
-fn of_waiting<'a>(task: &'a TaskView, layout: &TableOptions) -> Option<Note<'a>> {
+fn of_waiting(task: &TaskView, layout: &TableOptions) -> Option<Note> {
     let text = layout
         .cut_error(task)
         .or_else(|| task.warning().map(str::to_owned))?;
     Some(Note {
         name: task.name(),
-        task_id: &task.id,
+        task_id: task.id.clone(),
         at: task.status.at,
         text,
         left: Vec::new(),
@@ -115,14 +115,14 @@ fn of_waiting<'a>(task: &'a TaskView, layout: &TableOptions) -> Option<Note<'a>>
 
 /// Returns `None` if the task left no evidence. Its error is in the rollout's message, and in the
 /// task's row as long as that exists.
-fn of_rollout<'a>(service: &ServiceView, failure: &'a FailureView) -> Option<Note<'a>> {
+fn of_rollout(service: &ServiceView, failure: &RolloutFailure) -> Option<Note> {
     let evidence = failure
         .evidence
-        .as_ref()
+        .as_deref()
         .filter(|left| !evidence::left(left).is_empty())?;
     Some(Note {
         name: format!("{}.{}", service.spec.name, failure.slot),
-        task_id: &failure.task_id,
+        task_id: failure.task_id.to_string(),
         at: failure.at,
         text: one_line(&failure.error),
         left: evidence::lines(
@@ -132,10 +132,10 @@ fn of_rollout<'a>(service: &ServiceView, failure: &'a FailureView) -> Option<Not
     })
 }
 
-fn problem(note: Note<'_>, layout: &TableOptions) -> TaskProblem {
+fn problem(note: Note, layout: &TableOptions) -> TaskProblem {
     let detail = format!(
         " (task {}, {})",
-        layout.truncate.id(note.task_id),
+        layout.truncate.id(&note.task_id),
         ago(note.at, layout.now)
     );
     TaskProblem {

@@ -10,7 +10,7 @@ use muster_types::{
     file::{FileKind, FileMount},
     health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
     mount::{Mount, MountSource},
-    network::NetworkAttachment,
+    network::{Network, NetworkAttachment},
     resources::{Limits, ResourceRequirements},
     restart::RestartPolicy,
     rollout::UpdateConfig,
@@ -28,11 +28,11 @@ use crate::{
         text::{self, ago},
     },
     spec::words,
-    view::{NetworkView, ServiceView, closed_ports, service::RolloutView},
+    view::{ServiceView, closed_ports, service::RolloutView},
 };
 
 #[must_use]
-pub fn text(service: &ServiceView, networks: &[NetworkView], now: Timestamp) -> String {
+pub fn text(service: &ServiceView, networks: &[Network], now: Timestamp) -> String {
     let mut lines = Lines::new();
     let spec = &service.spec;
     let ServiceSpec {
@@ -176,7 +176,7 @@ fn rollouts(lines: &mut Lines, spec: &ServiceSpec) {
     }
 }
 
-fn endpoint(lines: &mut Lines, service: &ServiceView, networks: &[NetworkView]) {
+fn endpoint(lines: &mut Lines, service: &ServiceView, networks: &[Network]) {
     let attachments = &service.spec.task.networks;
     lines.heading("Networks");
     if service.spec.task.container.options.host_network {
@@ -192,11 +192,11 @@ fn endpoint(lines: &mut Lines, service: &ServiceView, networks: &[NetworkView]) 
         let id = networks
             .iter()
             .find(|known| known.spec.name == *network)
-            .map(|known| &known.id);
+            .map(|known| known.id);
         let address = service
             .virtual_addresses
             .iter()
-            .find(|address| Some(&address.network_id) == id)
+            .find(|address| Some(address.network_id) == id)
             .map(|address| format!("virtual address {}", address.address));
         let aliases = (!aliases.is_empty()).then(|| format!("also called {}", aliases.join(", ")));
         let parts: Vec<String> = address.into_iter().chain(aliases).collect();
@@ -242,11 +242,11 @@ fn update_status(lines: &mut Lines, service: &str, rollout: &RolloutView, now: T
     );
     lines.under("Message", rollout.reason(service));
     for failure in &rollout.failures {
-        let code =
-            UnnamedCode::of_error(&failure.error, failure.exit_code, failure.evidence.as_ref());
+        let task_evidence = failure.evidence.as_deref();
+        let code = UnnamedCode::of_error(&failure.error, failure.exit_code, task_evidence);
         let error = evidence::error(&failure.error, code);
         lines.under("Failed", format!("slot {}: {error}", failure.slot));
-        for line in failure.evidence.iter().flat_map(evidence::left) {
+        for line in task_evidence.into_iter().flat_map(evidence::left) {
             lines.more(format_args!("  {line}"));
         }
     }

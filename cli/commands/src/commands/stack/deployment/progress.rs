@@ -25,7 +25,7 @@ use crate::{
         Out, Screen,
         live::{BAR_WIDTH, bar},
     },
-    view::service::FailureView,
+    view::service::read_failure,
     wait::report,
 };
 
@@ -276,7 +276,7 @@ pub(super) fn outcome(stack: &str, last_response: &v1::WatchStackResponse) -> Re
 fn describe_failure(failure: &v1::StackFailure) -> String {
     let mut details = Vec::new();
     if let Some(task) = &failure.task
-        && let Ok(task_failure) = FailureView::try_from(task.clone())
+        && let Ok(task_failure) = read_failure(task.clone())
     {
         details.push(report::failed_task(&failure.name, &task_failure));
     }
