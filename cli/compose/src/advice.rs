@@ -69,14 +69,14 @@ pub fn add(stack: &Stack, findings: &mut Findings) {
     }
 }
 
-/// Finds a service with the same image whose `before_update` this one does not wait for.
+/// Returns advice if the service `name` does not wait for the `before_update` of another service with the same image.
 fn before_migration(stack: &Stack, name: &str) -> Option<String> {
-    let own = &stack.services.get(name)?.spec;
+    let spec = &stack.services.get(name)?.spec;
     let mut migrating = stack.services.iter().filter(|(_, other)| {
         other.spec.runs.before_update().is_some()
-            && other.spec.task.container.image == own.task.container.image
+            && other.spec.task.container.image == spec.task.container.image
     });
-    if own.runs.before_update().is_some() {
+    if spec.runs.before_update().is_some() {
         return None;
     }
     let is_ordered = |other: &str| waits_for(stack, name, other) || waits_for(stack, other, name);
@@ -87,12 +87,13 @@ fn before_migration(stack: &Stack, name: &str) -> Option<String> {
     ))
 }
 
+/// Returns whether `service` is `other`, or depends on it directly or indirectly.
 fn waits_for(stack: &Stack, service: &str, other: &str) -> bool {
     let mut seen = BTreeSet::new();
     let mut next = vec![service];
     while let Some(name) = next.pop() {
         let service = stack.services.get(name).filter(|_| seen.insert(name));
-        let dependencies = service.into_iter().flat_map(|one| &one.depends_on);
+        let dependencies = service.into_iter().flat_map(|service| &service.depends_on);
         next.extend(dependencies.map(|on| on.service.as_str()));
     }
     seen.contains(other)
@@ -104,10 +105,10 @@ fn differences(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
     let needs_docker = |what: &str| {
         format!("the embedded engine has no {what}; keep the service on nodes with Docker Engine")
     };
-    let mut found = Vec::new();
+    let mut differences = Vec::new();
     let log = container.options.log.name.as_str();
     if !["", "json-file", "local", "none"].contains(&log) {
-        found.push(("logging", needs_docker(&format!("log driver {log}"))));
+        differences.push(("logging", needs_docker(&format!("log driver {log}"))));
     }
     for mount in &container.mounts {
         let text = match &mount.source {
@@ -128,9 +129,9 @@ fn differences(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
                 continue;
             }
         };
-        found.push(("volumes", text));
+        differences.push(("volumes", text));
     }
-    found
+    differences
 }
 
 /// Advises the read-only socket to Traefik, which only reads and faces the internet.

@@ -282,10 +282,11 @@ pub(crate) fn secrets(root: &Node, values: &ContentVariables) -> BTreeMap<String
         .collect()
 }
 
+/// Returns the base images that a Dockerfile names. `given` has the build arguments of the Compose file.
 fn bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
     let mut stages = BTreeSet::from(["scratch".to_owned()]);
     let mut arguments = BTreeMap::new();
-    let mut found = BTreeSet::new();
+    let mut base_images = BTreeSet::new();
     let joined = dockerfile.replace("\r\n", "\n").replace("\\\n", " ");
     for line in joined.lines() {
         let words: Vec<_> = line
@@ -312,14 +313,14 @@ fn bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
                 });
                 let image = filled.unwrap_or_else(|| image.to_owned());
                 if !stages.contains(&image.to_ascii_lowercase()) {
-                    found.insert(image);
+                    base_images.insert(image);
                 }
                 stages.extend(words.get(3).map(|stage| stage.to_ascii_lowercase()));
             }
             _ => {}
         }
     }
-    found
+    base_images
 }
 
 /// The positions in the files do not count.

@@ -316,10 +316,10 @@ fn extra_hosts(map: &mut Map) {
     };
     let mut list = Vec::new();
     for (name, addresses) in hosts {
-        let one = std::slice::from_ref(addresses);
+        let single_address = std::slice::from_ref(addresses);
         let addresses = match &addresses.value {
             Value::List(list) => list.as_slice(),
-            Value::Null | Value::Text(_) | Value::Map(_) => one,
+            Value::Null | Value::Text(_) | Value::Map(_) => single_address,
         };
         for address in addresses {
             let text = format!("{name}={}", address.as_text().unwrap_or_default());

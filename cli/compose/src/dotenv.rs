@@ -19,7 +19,7 @@ struct DotenvParser<'a, 'b> {
     rest: &'a str,
     line: u32,
     lookup: Lookup<'b>,
-    found: Dotenv,
+    parsed: Dotenv,
 }
 
 /// Reads the whole file. Lines end with LF.
@@ -28,16 +28,16 @@ pub fn read(text: &str, lookup: Lookup<'_>) -> Dotenv {
         rest: text,
         line: 1,
         lookup,
-        found: Dotenv::default(),
+        parsed: Dotenv::default(),
     };
     while !reader.rest.is_empty() {
         let line = reader.line;
         if let Err(text) = reader.entry() {
-            reader.found.mistakes.push((line, text));
+            reader.parsed.mistakes.push((line, text));
             reader.skip_line();
         }
     }
-    reader.found
+    reader.parsed
 }
 
 impl<'a> DotenvParser<'a, '_> {
@@ -69,7 +69,7 @@ impl<'a> DotenvParser<'a, '_> {
             );
         }
         if name_end == line.len() {
-            self.found.variables.push((name.to_owned(), None));
+            self.parsed.variables.push((name.to_owned(), None));
             self.skip_line();
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl<'a> DotenvParser<'a, '_> {
                 self.expand(plain(text), line)?
             }
         };
-        self.found.variables.push((name.to_owned(), Some(value)));
+        self.parsed.variables.push((name.to_owned(), Some(value)));
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl<'a> DotenvParser<'a, '_> {
             let text = format!(
                 "there is text after the closing quote of {name}; put the whole value in quotes"
             );
-            self.found.mistakes.push((line, text));
+            self.parsed.mistakes.push((line, text));
         }
         match quote {
             '\'' => Ok(value.replace("\\'", "'")),
@@ -122,16 +122,16 @@ impl<'a> DotenvParser<'a, '_> {
     /// Replaces variables, by the caller's first, and then by those of earlier lines.
     fn expand(&mut self, text: &str, line: u32) -> Result<String, String> {
         let mut notes = Vec::new();
-        let earlier = &self.found.variables;
+        let earlier = &self.parsed.variables;
         let lookup = |name: &str| {
             (self.lookup)(name).or_else(|| {
-                let found = earlier.iter().rev().find(|(known, _)| known == name);
-                found.and_then(|(_, value)| value.clone())
+                let definition = earlier.iter().rev().find(|(known, _)| known == name);
+                definition.and_then(|(_, value)| value.clone())
             })
         };
         let value =
             interpolate::expand(text, &lookup, &mut notes).map_err(|wrong| wrong.to_string())?;
-        self.found
+        self.parsed
             .notes
             .extend(notes.into_iter().map(|note| (line, note)));
         Ok(value)
@@ -180,16 +180,16 @@ mod tests {
     }
 
     fn shown(text: &str) -> String {
-        let found = read(text, &lookup);
-        let variables = found
+        let parsed = read(text, &lookup);
+        let variables = parsed
             .variables
             .iter()
             .map(|(name, value)| format!("{name} = {value:?}"));
-        let notes = found
+        let notes = parsed
             .notes
             .iter()
             .map(|(line, note)| format!("{line}: {note:?}"));
-        let mistakes = found
+        let mistakes = parsed
             .mistakes
             .iter()
             .map(|(line, text)| format!("{line}: {text}"));
@@ -249,9 +249,9 @@ K=pass$word
 
         #[test]
         fn a_quoted_value_is_read_as_written(text in "[a-z \n#=$é]{0,20}") {
-            let found = read(&format!("A='{text}'\nB=1"), &lookup);
-            prop_assert_eq!(&found.variables[0].1, &Some(text));
-            prop_assert_eq!(found.variables.len(), 2);
+            let parsed = read(&format!("A='{text}'\nB=1"), &lookup);
+            prop_assert_eq!(&parsed.variables[0].1, &Some(text));
+            prop_assert_eq!(parsed.variables.len(), 2);
         }
     }
 }

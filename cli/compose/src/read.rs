@@ -133,9 +133,9 @@ impl Project {
         stack.networks = networks;
         stack.volumes = volumes;
         stack.build_secrets = crate::build::secrets(&self.root, &self.values);
-        if let Some(own) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
-            stack.pauses_on_failure = pauses_on_failure(&own, findings).unwrap_or_default();
-            stack.context = own.text("context", findings).map(str::to_owned);
+        if let Some(extension) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
+            stack.pauses_on_failure = pauses_on_failure(&extension, findings).unwrap_or_default();
+            stack.context = extension.text("context", findings).map(str::to_owned);
         }
         self.dependencies(&mut stack, findings);
         self.links(&mut stack, findings);
@@ -212,8 +212,13 @@ impl Project {
             else {
                 continue;
             };
-            let own: Vec<String> = match stack.services.get(name) {
-                Some(own) => own.spec.task.network_names().map(str::to_owned).collect(),
+            let linking_networks: Vec<String> = match stack.services.get(name) {
+                Some(linking_service) => linking_service
+                    .spec
+                    .task
+                    .network_names()
+                    .map(str::to_owned)
+                    .collect(),
                 None => continue,
             };
             let Some(linked) = stack.services.get_mut(service) else {
@@ -225,7 +230,7 @@ impl Project {
                 .task
                 .networks
                 .iter_mut()
-                .filter(|network| own.contains(&network.network))
+                .filter(|network| linking_networks.contains(&network.network))
             {
                 is_common = true;
                 network.aliases.push(alias.to_owned());
@@ -258,8 +263,8 @@ impl Project {
 }
 
 /// Reads `x-muster.on_failure`. Returns `None` if it is absent or invalid.
-fn pauses_on_failure(own: &FieldReader<'_>, findings: &mut Findings) -> Option<bool> {
-    let action = own.text("on_failure", findings)?;
+fn pauses_on_failure(extension: &FieldReader<'_>, findings: &mut Findings) -> Option<bool> {
+    let action = extension.text("on_failure", findings)?;
     let actions = ["rollback", "pause"];
     if actions.contains(&action) {
         return Some(action == "pause");
@@ -271,7 +276,11 @@ fn pauses_on_failure(own: &FieldReader<'_>, findings: &mut Findings) -> Option<b
         }
     };
     let text = format!("{} is not an action; {advice}", QuotedInput(action));
-    findings.error(own.get("on_failure")?.at, &own.path("on_failure"), text);
+    findings.error(
+        extension.get("on_failure")?.at,
+        &extension.path("on_failure"),
+        text,
+    );
     None
 }
 

@@ -108,9 +108,9 @@ impl<'a> Variables<'a> {
             let Some((file, text)) = text(path, location, self.outside, findings) else {
                 continue;
             };
-            let found = dotenv::read(&text, &|name| self.get(name));
-            report(&found, file, findings);
-            for (name, value) in found.variables {
+            let env_file = dotenv::read(&text, &|name| self.get(name));
+            report(&env_file, file, findings);
+            for (name, value) in env_file.variables {
                 if let Some(value) = value.or_else(|| self.get(&name)) {
                     added.insert(name, value);
                 }
@@ -129,18 +129,18 @@ impl<'a> Variables<'a> {
 }
 
 /// Reports what is wrong in an env file.
-pub fn report(found: &dotenv::Dotenv, file: u16, findings: &mut Findings) {
+pub fn report(env_file: &dotenv::Dotenv, file: u16, findings: &mut Findings) {
     let location = |line: u32| Location {
         file,
         line,
         column: 1,
     };
-    for (line, note) in &found.notes {
+    for (line, note) in &env_file.notes {
         if let InterpolationWarning::Unset(name) = note {
             report_unset(name, location(*line), findings);
         }
     }
-    for (line, text) in &found.mistakes {
+    for (line, text) in &env_file.mistakes {
         findings.error(location(*line), "", text.clone());
     }
 }

@@ -68,10 +68,17 @@ pub fn ordered(
     }
     let mut builds = Builds::new();
     while let Some(first) = pending.first() {
-        let is_ready =
-            |one: &PendingBuild<'_>| one.bases.iter().all(|base| !unbuilt.contains_key(base));
+        let is_ready = |pending_build: &PendingBuild<'_>| {
+            pending_build
+                .bases
+                .iter()
+                .all(|base| !unbuilt.contains_key(base))
+        };
         let Some(at) = pending.iter().position(is_ready) else {
-            let keys: Vec<&str> = pending.iter().map(|one| one.key).collect();
+            let keys: Vec<&str> = pending
+                .iter()
+                .map(|pending_build| pending_build.key)
+                .collect();
             let text = format!(
                 "the images of {} are bases of each other; change one of their Dockerfiles",
                 keys.join(", ")

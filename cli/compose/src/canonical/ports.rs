@@ -31,7 +31,7 @@ pub(super) fn all(service: &mut Map, path: &str, findings: &mut Findings) {
             continue;
         };
         match port(text) {
-            Ok(found) => ports.extend(found.iter().map(|port| long(port, item.at))),
+            Ok(parsed_ports) => ports.extend(parsed_ports.iter().map(|port| long(port, item.at))),
             Err(wrong) => findings.error(item.at, &format!("{path}.ports"), wrong),
         }
     }

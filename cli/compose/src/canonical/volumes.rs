@@ -273,9 +273,13 @@ mod tests {
             ("C:/a:/b", Some("C:/a"), "/b", ""),
             ("d:/data:ro", Some("d"), "/data", "ro"),
         ] {
-            let found = parse_short_form(text).unwrap();
+            let parsed = parse_short_form(text).unwrap();
             assert_eq!(
-                (found.source, found.target, found.options.join(" ").as_str()),
+                (
+                    parsed.source,
+                    parsed.target,
+                    parsed.options.join(" ").as_str()
+                ),
                 (source, target, options)
             );
         }

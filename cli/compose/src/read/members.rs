@@ -10,10 +10,10 @@ use muster_types::{
 use super::{fields::FieldReader, keys};
 use crate::finding::Findings;
 
-pub(super) fn read(own: &FieldReader<'_>, spec: &mut ServiceSpec, findings: &mut Findings) {
-    spec.update.max_unavailable = own.whole("max_unavailable", REPLICAS_MAX, findings);
+pub(super) fn read(extension: &FieldReader<'_>, spec: &mut ServiceSpec, findings: &mut Findings) {
+    spec.update.max_unavailable = extension.whole("max_unavailable", REPLICAS_MAX, findings);
     for kind in CheckKind::ALL {
-        let Some(fields) = own.below(kind.key(), keys::TRAFFIC_CHECK, findings) else {
+        let Some(fields) = extension.below(kind.key(), keys::TRAFFIC_CHECK, findings) else {
             continue;
         };
         let timing = HealthTiming {

@@ -53,12 +53,14 @@ pub(super) fn volumes(
             (Some(fields), false) => options(fields, findings),
             (None, _) => VolumeOptions::default(),
         };
-        let own = fields.and_then(|fields| fields.below("x-muster", keys::VOLUME_MUSTER, findings));
+        let extension =
+            fields.and_then(|fields| fields.below("x-muster", keys::VOLUME_MUSTER, findings));
         known.backups.extend(
-            own.as_ref()
-                .and_then(|own| super::backups::read(own, &name, findings)),
+            extension
+                .as_ref()
+                .and_then(|extension| super::backups::read(extension, &name, findings)),
         );
-        let scope = own.and_then(|own| scope(&own, findings));
+        let scope = extension.and_then(|extension| scope(&extension, findings));
         options
             .labels
             .extend(scope.map(|scope| (SCOPE_LABEL.to_owned(), scope.to_owned())));
@@ -87,8 +89,8 @@ fn options(fields: &FieldReader<'_>, findings: &mut Findings) -> VolumeOptions {
     }
 }
 
-fn scope<'a>(own: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> {
-    let scope = own.text("scope", findings)?;
+fn scope<'a>(extension: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> {
+    let scope = extension.text("scope", findings)?;
     if SCOPES.contains(&scope) {
         return Some(scope);
     }
@@ -97,7 +99,7 @@ fn scope<'a>(own: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> 
          shared for storage of all nodes",
         parse::QuotedInput(scope)
     );
-    findings.error(own.get("scope")?.at, &own.path("scope"), text);
+    findings.error(extension.get("scope")?.at, &extension.path("scope"), text);
     None
 }
 
@@ -130,7 +132,7 @@ pub(super) fn all(
     let nodes = service.list("volumes", findings).iter();
     let mut mounts: Vec<Mount> = Vec::new();
     for node in nodes.filter(|node| !node.is_null()) {
-        mounts.extend(one(node, &path, known, settings, findings));
+        mounts.extend(read_mount(node, &path, known, settings, findings));
     }
     for (text, at) in service.strings("tmpfs", findings) {
         mounts.push(tmpfs(text, at, &service.path("tmpfs"), findings));
@@ -149,7 +151,7 @@ pub(super) fn all(
     mounts
 }
 
-fn one(
+fn read_mount(
     node: &Node,
     path: &str,
     known: &DeclaredObjects,
@@ -206,18 +208,20 @@ fn one(
         &source,
     ) {
         (None, _) => {}
-        (Some(own), MountSource::Bind { path, .. }) => {
-            let scope = scope(&own, findings);
+        (Some(extension), MountSource::Bind { path, .. }) => {
+            let scope = scope(&extension, findings);
             settings
                 .labels
                 .extend(scope.map(|scope| (scope_label(path), scope.to_owned())));
-            settings
-                .backups
-                .extend(super::backups::read(&own, &plain_path(path), findings));
+            settings.backups.extend(super::backups::read(
+                &extension,
+                &plain_path(path),
+                findings,
+            ));
         }
-        (Some(own), _) => findings.error(
-            own.at,
-            &own.path,
+        (Some(extension), _) => findings.error(
+            extension.at,
+            &extension.path,
             "only a bind mount has these settings; for a volume, write them below volumes: at the \
              top level",
         ),
@@ -236,20 +240,22 @@ fn of_volume(
     findings: &mut Findings,
 ) -> MountSource {
     let VolumeDefinition { name, mut options } = volume.clone();
-    if let Some(own) = mount.below("volume", keys::MOUNT_VOLUME, findings) {
-        options.no_copy = own.truth("nocopy", findings) == Some(true);
-        options.labels.extend(own.pairs("labels", findings));
+    if let Some(volume_fields) = mount.below("volume", keys::MOUNT_VOLUME, findings) {
+        options.no_copy = volume_fields.truth("nocopy", findings) == Some(true);
+        options
+            .labels
+            .extend(volume_fields.pairs("labels", findings));
     }
     MountSource::Volume { name, options }
 }
 
 fn bind(mount: &FieldReader<'_>, findings: &mut Findings) -> BindOptions {
-    let Some(own) = mount.below("bind", keys::MOUNT_BIND, findings) else {
+    let Some(bind_fields) = mount.below("bind", keys::MOUNT_BIND, findings) else {
         return BindOptions::default();
     };
     BindOptions {
-        propagation: own.parse("propagation", parse::bind_propagation, findings),
-        create_source: own.truth("create_host_path", findings) == Some(true),
+        propagation: bind_fields.parse("propagation", parse::bind_propagation, findings),
+        create_source: bind_fields.truth("create_host_path", findings) == Some(true),
     }
 }
 

@@ -99,7 +99,8 @@ pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privile
         check(
             "deploy.resources.reservations.generic_resources",
             node,
-            privileges::resource(&format!("{kind}={value}")).map(|one| all.resources.extend([one])),
+            privileges::resource(&format!("{kind}={value}"))
+                .map(|resource| all.resources.extend([resource])),
         );
     }
     let gpus = fields
@@ -119,7 +120,9 @@ fn request(node: &Node, all: &mut Privileges) -> Result<(), ParseError> {
     let ids: Vec<_> = items(Some(node), "device_ids")
         .filter_map(Node::as_text)
         .collect();
-    let class = if items(Some(node), "capabilities").any(|one| one.as_text() == Some("tpu")) {
+    let class = if items(Some(node), "capabilities")
+        .any(|capability| capability.as_text() == Some("tpu"))
+    {
         "tpu"
     } else {
         GPU

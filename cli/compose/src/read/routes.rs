@@ -19,17 +19,17 @@ pub(super) fn read(
     spec: &mut ServiceSpec,
     findings: &mut Findings,
 ) {
-    let Some(own) = service.below("x-muster", keys::SERVICE_MUSTER, findings) else {
+    let Some(extension) = service.below("x-muster", keys::SERVICE_MUSTER, findings) else {
         return;
     };
-    super::runs::read(service, &own, spec, findings);
-    super::members::read(&own, spec, findings);
-    if let Some(may_stop) = own.truth("may_stop", findings) {
+    super::runs::read(service, &extension, spec, findings);
+    super::members::read(&extension, spec, findings);
+    if let Some(may_stop) = extension.truth("may_stop", findings) {
         spec.labels
             .insert(MAY_STOP_LABEL.to_owned(), may_stop.to_string());
     }
-    let path = own.path("routes");
-    for node in own.list("routes", findings) {
+    let path = extension.path("routes");
+    for node in extension.list("routes", findings) {
         let Some(text) = node
             .as_text()
             .map(str::to_owned)
@@ -59,7 +59,7 @@ pub(super) fn read(
             Err(error) => findings.error(node.at, &path, error.to_string()),
         }
     }
-    if let Some(canary) = own.below("canary", keys::CANARY, findings) {
+    if let Some(canary) = extension.below("canary", keys::CANARY, findings) {
         let default = CanaryAnalysis::default();
         let analysis = CanaryAnalysis {
             weight: canary

@@ -18,7 +18,8 @@ pub(super) fn owner<'a>(service: &FieldReader<'a>, known: &'a DeclaredObjects) -
     }
 }
 
-/// Makes each owner fit its sidecars.
+/// Adds the placement constraints of each sidecar to its owner. The owner's updates and rollbacks stop the old task
+/// first, unless the file sets their order.
 pub(super) fn attach(stack: &mut Stack) {
     // The sidecar of a sidecar comes first, and passes its constraints on.
     let keys: Vec<_> = stack
@@ -37,15 +38,15 @@ pub(super) fn attach(stack: &mut Stack) {
         let Some(owner) = stack
             .services
             .values_mut()
-            .find(|one| one.spec.name == name && !one.spec.mode.is_job())
+            .find(|service| service.spec.name == name && !service.spec.mode.is_job())
         else {
             continue;
         };
-        let own = &mut owner.spec.task.placement.constraints;
-        own.extend(
+        let owner_constraints = &mut owner.spec.task.placement.constraints;
+        owner_constraints.extend(
             constraints
                 .into_iter()
-                .filter(|new| !own.contains(new))
+                .filter(|new| !owner_constraints.contains(new))
                 .collect::<Vec<_>>(),
         );
         // A sidecar has one network at a time, and the owner may need it to become ready.

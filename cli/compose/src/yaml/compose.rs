@@ -140,7 +140,7 @@ fn scalar(text: &str, is_plain: bool) -> Value {
 /// Returns the number of values and of bytes below and including a node.
 #[must_use]
 pub fn size(node: &Node) -> (usize, usize) {
-    let sum = |all: (usize, usize), one: (usize, usize)| (all.0 + one.0, all.1 + one.1);
+    let sum = |total: (usize, usize), item: (usize, usize)| (total.0 + item.0, total.1 + item.1);
     match &node.value {
         Value::Null => (1, 0),
         Value::Text(text) => (1, text.text.len()),
