@@ -1,4 +1,7 @@
-//! One client's datagrams, at the task's node, which gets them from another node.
+//! Relays the datagrams of one client between a task on this node and the node that the client has contacted.
+//!
+//! The two nodes exchange the datagrams as frames on a stream. An error of the stream closes the flow. An error of the
+//! task's socket does not, because UDP may lose datagrams anyway.
 
 use std::io;
 
@@ -7,32 +10,40 @@ use tokio::{io::split, net::UdpSocket};
 use super::{frame, socket::receive_from_task};
 use crate::{nodes::Stream, rotation::BackendClaim};
 
-/// Returns when the other node closes the flow, or as soon as the task is about to stop. The other node
-/// then sends the client's next datagrams to another task.
+/// Relays datagrams in both directions. `claim` is the flow's claim on the task, and signals when to stop.
+///
+/// The function returns in three cases:
+///
+/// - The task is about to stop. The result is `Ok`, and the other node sends the next datagrams to another task.
+/// - The port is no longer published, or leads to another service or container port. The result is `Ok`.
+/// - The stream fails, or the other node closes it. The result is an error in both cases.
 pub(crate) async fn serve(
     stream: Stream,
     task: &UdpSocket,
-    lease: &BackendClaim,
+    claim: &BackendClaim,
 ) -> io::Result<()> {
     let (mut reader, mut writer) = split(stream);
-    let up = async {
+    let to_task = async {
         loop {
             let bytes = frame::read(&mut reader).await?;
-            // An error is a report that an earlier datagram was not accepted.
+            // A failed send drops this datagram. The usual cause is an ICMP error for an earlier datagram, for example
+            // because the task does not listen yet.
             let _ = task.send(&bytes).await;
         }
     };
-    let down = async {
+    let from_task = async {
         loop {
+            // A receive can report an ICMP error too. The kernel reports each one only once, so the next receive waits
+            // and the loop does not spin.
             if let Ok(bytes) = receive_from_task(task).await {
                 frame::write(&mut writer, &bytes).await?;
             }
         }
     };
     tokio::select! {
-        () = lease.leaving.cancelled() => Ok(()),
-        () = lease.unpublished.cancelled() => Ok(()),
-        finished = up => finished,
-        finished = down => finished,
+        () = claim.leaving.cancelled() => Ok(()),
+        () = claim.unpublished.cancelled() => Ok(()),
+        finished = to_task => finished,
+        finished = from_task => finished,
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Builds run on this machine, and never on the nodes. No image is pushed unless all builds have succeeded, and an
 //! image that the cluster has already is not pushed again.
+//!
+//! An image has one *variant* for each platform. The cluster identifies a variant by its *config digest*, the digest of
+//! its configuration. Two images are equal if they have the same config digests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,9 +115,11 @@ pub(super) async fn build(
             context,
         )
         .await?;
-        let built_configs: BTreeSet<_> = image.configs().into_iter().collect();
-        let cluster_configs: BTreeSet<_> = location.configs.into_iter().collect();
-        if image.variants.is_empty() || built_configs == cluster_configs {
+        // `build_image` skips the export if it can already tell that the cluster has the image.
+        let is_export_skipped = image.variants.is_empty();
+        let built_digests: BTreeSet<_> = image.configs().into_iter().collect();
+        let cluster_digests: BTreeSet<_> = location.configs.into_iter().collect();
+        if is_export_skipped || built_digests == cluster_digests {
             context.out.note(format_args!("image {name} is unchanged"));
             continue;
         }
@@ -142,14 +147,14 @@ async fn node_platforms(daemon: &Daemon) -> Result<Vec<String>, Error> {
 
 /// Builds one image for each of the platforms, and exports the results from the builder.
 ///
-/// `cluster_configs` has the ids of the variants that the cluster has under this name. If there is only one platform
-/// and its build equals the cluster's image, nothing is exported, and the result has no variants.
+/// `cluster_digests` has the config digests of the cluster's image with this name. If there is only one platform and
+/// its build equals the cluster's image, nothing is exported, and the result has no variants.
 async fn build_image(
     builder: &ImageBuilder,
     name: &str,
     build: &BuildCommand,
     platforms: &[String],
-    cluster_configs: &[String],
+    cluster_digests: &[String],
     context: &mut Context<'_>,
 ) -> Result<LocalImage, Error> {
     let local_platform = format!("linux/{}", go_architecture(std::env::consts::ARCH));
@@ -170,7 +175,9 @@ async fn build_image(
                  read its output above"
             ))
         })?;
-        if platforms.len() == 1 && cluster_configs == std::slice::from_ref(&id) {
+        // A builder's image id is the config digest or, in some image stores, the digest of a manifest or an index.
+        // In the second case the ids never match here, and the caller compares the digests after the export.
+        if platforms.len() == 1 && cluster_digests == std::slice::from_ref(&id) {
             break;
         }
         builder.save(name, &mut image).await?;
@@ -185,7 +192,7 @@ async fn build_image(
     Ok(image)
 }
 
-/// Makes those images of the stack available to the nodes that are not among `builds`.
+/// Makes sure that the nodes can get each image of the stack that `builds` does not build.
 ///
 /// An image that only a build can provide must be in the cluster already. It is never pulled, because a stranger could
 /// have published an image under the same name.
@@ -203,18 +210,21 @@ pub(super) async fn provide_unbuilt_images(
             continue;
         }
         match &service.build {
-            // These are not taken from this machine, whose build may be older than one from elsewhere.
+            // This machine's copy of a build-only image is not pushed. It may be older than the cluster's image, which
+            // another machine may have built.
             Some(build) if build.is_required => build_only_images.push(image.clone()),
             Some(_) | None => plain_images.push(image.as_str()),
         }
     }
     check_cluster_has(build_only_images, stack.dialect, daemon).await?;
 
-    let (unpulled_images, pullable_images): (BTreeSet<_>, _) = plain_images
+    // Other images are pushed if this machine has built them. An image with `pull_policy: never` must be in the cluster
+    // afterwards, while the nodes can pull the rest from a registry.
+    let (never_pulled_images, pullable_images): (BTreeSet<_>, _) = plain_images
         .into_iter()
         .partition(|image| is_never_pulled(stack, image));
-    let unpulled_images = unpulled_images.into_iter().map(str::to_owned).collect();
-    share::require(unpulled_images, daemon, context).await?;
+    let never_pulled_images = never_pulled_images.into_iter().map(str::to_owned).collect();
+    share::require(never_pulled_images, daemon, context).await?;
     share::local_images(pullable_images, daemon, context).await
 }
 

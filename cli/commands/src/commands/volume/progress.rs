@@ -69,17 +69,22 @@ pub(super) fn step_name(operation: &v1::VolumeOperation) -> &'static str {
     }
 }
 
+/// Returns what the operation is doing now, for people.
 fn step_description(operation: &v1::VolumeOperation) -> &'static str {
     match operation.step() {
         Step::Prepare => "preparing",
         Step::Copy => "copying",
         Step::Stop => "stopping its tasks",
+        // A backup is direct if the node has no room for a local copy. It uploads from the volume itself, so the tasks
+        // are down for the whole upload.
         Step::FinalCopy if operation.is_direct => "uploading with its tasks stopped",
         Step::FinalCopy => "copying the last changes",
         Step::Upload => "uploading",
+        // Only a verification has this step. It waits until the temporary service that checks the data is running.
         Step::Start => "waiting for its service",
         Step::Check => "checking",
         Step::Clean => "cleaning up",
+        // Restarting the stopped tasks is not a step. The operation is already done while they start.
         Step::Done if is_starting_tasks(operation) => "starting its tasks",
         Step::Done => "done",
         Step::Failed => "failed",
@@ -228,6 +233,9 @@ pub(super) async fn watch(
 }
 
 /// Prints the result of a finished operation, or returns its failure.
+///
+/// An operation that has succeeded still yields an error, after its result is printed, if a service is not ready again
+/// or if the operation has left an error.
 pub(super) fn report_result(
     finished: &v1::VolumeOperation,
     context: &mut Context<'_>,
@@ -253,6 +261,7 @@ pub(super) fn report_result(
             "service {service} is not ready yet; `muster service ps {service}` shows why"
         ))),
         None if finished.error.is_empty() => Ok(()),
+        // The backup is in the store, but older backups could not be removed.
         None => Err(Error::Failed(one_line(&finished.error))),
     }
 }

@@ -1,5 +1,12 @@
-//! Sparse files in the four formats of GNU tar. The content of such an entry has only the parts that are no
-//! holes.
+//! Reads the maps of sparse files in tar archives.
+//!
+//! An *extent* is a range of a file that has data, as opposed to a hole. The entry of a sparse file stores only the
+//! data of the extents, and its *map* has the offset and the length of each extent. GNU tar has four formats:
+//!
+//! - Old GNU: the map is in the entry's header and in extension blocks after the header.
+//! - PAX 0.0: each extent has the records `GNU.sparse.offset` and `GNU.sparse.numbytes`.
+//! - PAX 0.1: the record `GNU.sparse.map` has all offsets and lengths, separated by commas.
+//! - PAX 1.0: the map is at the start of the entry's content.
 
 use std::io::{self, Read};
 
@@ -7,14 +14,14 @@ use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::{BLOCK, damaged};
 
-/// Maximum number of parts of one file.
+/// Maximum number of extents of one file. It bounds the memory that a map takes.
 const EXTENTS_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub struct SparseMap {
     /// Size of the file, with its holes.
     pub size: u64,
-    /// Offset and length of each part.
+    /// Offset and length of each extent.
     pub extents: Vec<(u64, u64)>,
 }
 
@@ -25,6 +32,7 @@ pub(super) struct Records {
     size: u64,
     /// Offsets and lengths in turn.
     numbers: Vec<u64>,
+    /// Whether the format is PAX 1.0.
     is_map_in_content: bool,
 }
 
@@ -38,6 +46,10 @@ fn number(text: &[u8]) -> io::Result<u64> {
 }
 
 impl Records {
+    /// Adds one record. `key` lacks the prefix `GNU.sparse.`.
+    ///
+    /// This needs no check of [`EXTENTS_MAX`]. The PAX headers of one entry have at most `EXTENSIONS_MAX` bytes, and an
+    /// extent takes at least four of them.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         match key {
             b"name" => self.name = Some(value.to_vec()),
@@ -56,7 +68,7 @@ impl Records {
         Ok(())
     }
 
-    /// Reads the map from the start of the content, if the format has it there.
+    /// Returns the map. In PAX 1.0, consumes it from the start of `content`.
     pub(super) fn finish(mut self, content: &mut impl Read) -> io::Result<SparseMap> {
         if self.is_map_in_content {
             self.numbers = read_map(content)?;
@@ -69,7 +81,10 @@ impl Records {
     }
 }
 
-/// Reads the number of parts and then their numbers, one on each line, in whole blocks.
+/// Reads a map of PAX 1.0, and returns offsets and lengths in turn.
+///
+/// Each line has one decimal number: first the count of extents, and then the offset and the length of each extent. The
+/// map is padded to whole blocks.
 fn read_map(content: &mut impl Read) -> io::Result<Vec<u64>> {
     let mut count = None;
     let mut numbers = Vec::new();
@@ -94,7 +109,8 @@ fn read_map(content: &mut impl Read) -> io::Result<Vec<u64>> {
 }
 
 impl SparseMap {
-    /// Reads the old format, whose map is in the header and in the blocks after it. Returns their size too.
+    /// Reads a map of the old GNU format. Returns the map, and the number of bytes of extension blocks that were read
+    /// from `input`.
     pub(super) fn of_header(header: &Header, input: &mut impl Read) -> io::Result<(Self, u64)> {
         let header = header.as_gnu().ok_or_else(malformed)?;
         let mut sparse = Self {
@@ -103,20 +119,20 @@ impl SparseMap {
         };
         sparse.extend(&header.sparse)?;
         let mut is_extended = header.is_extended();
-        let mut bytes = 0;
+        let mut bytes_read = 0;
         while is_extended {
             let mut block = GnuExtSparseHeader::new();
             input.read_exact(block.as_mut_bytes())?;
             sparse.extend(block.sparse())?;
             is_extended = block.is_extended();
-            bytes += BLOCK;
+            bytes_read += BLOCK;
         }
-        Ok((sparse, bytes))
+        Ok((sparse, bytes_read))
     }
 
-    fn extend(&mut self, parts: &[GnuSparseHeader]) -> io::Result<()> {
-        for part in parts.iter().filter(|part| !part.is_empty()) {
-            self.extents.push((part.offset()?, part.length()?));
+    fn extend(&mut self, extents: &[GnuSparseHeader]) -> io::Result<()> {
+        for extent in extents.iter().filter(|extent| !extent.is_empty()) {
+            self.extents.push((extent.offset()?, extent.length()?));
         }
         if self.extents.len() > EXTENTS_MAX {
             Err(malformed())
@@ -125,8 +141,9 @@ impl SparseMap {
         }
     }
 
-    /// Checks that the parts are within the file, and that the entry has this much content for them.
-    pub(super) fn check(&self, content: u64) -> io::Result<()> {
+    /// Checks that each extent is within the file, and that the lengths add up to `content_bytes`, the size of the
+    /// data that the entry stores.
+    pub(super) fn check(&self, content_bytes: u64) -> io::Result<()> {
         let total = self
             .extents
             .iter()
@@ -136,7 +153,9 @@ impl SparseMap {
                     .filter(|end| *end <= self.size)?;
                 total.checked_add(*length)
             });
-        if total == Some(content) && i64::try_from(self.size).is_ok() {
+        // The kernel's file sizes and offsets are signed (`off_t`).
+        let is_size_valid = i64::try_from(self.size).is_ok();
+        if total == Some(content_bytes) && is_size_valid {
             Ok(())
         } else {
             Err(malformed())
