@@ -15,7 +15,7 @@ use crate::{
     mount::{Mount, MountSource},
     network::{NetworkAddress, NetworkAttachment},
     placement::Placement,
-    resources::ResourceRequirements,
+    resources::{ResourceRequirements, Resources},
     restart::{RestartPolicy, RestartRecord},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
@@ -45,6 +45,39 @@ pub struct TaskSpec {
 }
 
 impl TaskSpec {
+    /// Returns this spec, reduced to what it requires of a node beyond the old spec: new constraints, a lower maximum
+    /// of replicas, and raised reservations.
+    #[must_use]
+    pub fn demands_beyond(&self, old: &Self) -> Self {
+        let mut beyond = self.clone();
+        let placement = &mut beyond.placement;
+        placement
+            .constraints
+            .retain(|constraint| !old.placement.constraints.contains(constraint));
+        let old_max = old.placement.max_replicas_per_node;
+        placement.max_replicas_per_node = placement
+            .max_replicas_per_node
+            .filter(|max| old_max.is_none_or(|old_max| old_max > *max));
+        let before = old.resources.reservations;
+        let after = self.resources.reservations;
+        let raised = |before: u64, after: u64| if after > before { after } else { 0 };
+        beyond.container.options.privileges.resources.clear();
+        beyond.resources.reservations = Resources {
+            nano_cpus: raised(before.nano_cpus, after.nano_cpus),
+            memory_bytes: raised(before.memory_bytes, after.memory_bytes),
+        };
+        beyond
+    }
+
+    /// Returns whether a node that runs a task of the old spec may be unfit for this one.
+    #[must_use]
+    pub fn demands_more_than(&self, old: &Self) -> bool {
+        let beyond = self.demands_beyond(old);
+        !beyond.placement.constraints.is_empty()
+            || beyond.placement.max_replicas_per_node.is_some()
+            || beyond.resources.reservations != Resources::default()
+    }
+
     #[must_use]
     pub fn new(container: ContainerSpec) -> Self {
         Self {

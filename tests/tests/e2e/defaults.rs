@@ -55,6 +55,8 @@ fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
     for change in [
         "service update --env-add V=2 several",
         "service update --constraint-add node.role==manager several",
+        "service update --replicas-max-per-node 1 several",
+        "service update --reserve-memory 64m several",
         "service scale several=2",
         "service scale several=0",
     ] {

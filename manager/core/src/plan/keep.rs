@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_types::{
     cluster::ClusterSpec,
     id::NodeId,
-    resources::Resources,
     rollout::Rollout,
     service::Service,
     task::{Slot, Task, Template},
@@ -216,27 +215,8 @@ fn demands_beyond(cluster: &ClusterSpec, old: &Template, new: &Template) -> Opti
     if !new.can_keep_container_of(old) || limits(old) != limits(new) {
         return None;
     }
-    let mut beyond = Template {
-        spec: new.spec.clone(),
+    Some(Template {
+        spec: new.spec.demands_beyond(&old.spec),
         host_ports: Vec::new(),
-    };
-    let before = &old.spec.placement;
-    let placement = &mut beyond.spec.placement;
-    placement
-        .constraints
-        .retain(|constraint| !before.constraints.contains(constraint));
-    placement.max_replicas_per_node = placement.max_replicas_per_node.filter(|max| {
-        before
-            .max_replicas_per_node
-            .is_none_or(|before| before > *max)
-    });
-    let before = old.spec.resources.reservations;
-    let after = new.spec.resources.reservations;
-    let raised = |before: u64, after: u64| if after > before { after } else { 0 };
-    beyond.spec.container.options.privileges.resources.clear();
-    beyond.spec.resources.reservations = Resources {
-        nano_cpus: raised(before.nano_cpus, after.nano_cpus),
-        memory_bytes: raised(before.memory_bytes, after.memory_bytes),
-    };
-    Some(beyond)
+    })
 }

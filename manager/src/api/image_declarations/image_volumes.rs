@@ -197,11 +197,7 @@ fn has_same_directories(before: &ServiceSpec, after: &ServiceSpec) -> bool {
 /// Returns whether the change leaves all running containers of the service in place.
 fn keeps_containers(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let has_fewer_replicas = after.mode.replicas() < before.mode.replicas();
-    let old_constraints = &before.task.placement.constraints;
-    let mut constraints = after.task.placement.constraints.iter();
-    // A task stops if its node fails a new constraint.
-    let has_new_constraint = constraints.any(|constraint| !old_constraints.contains(constraint));
-    if has_fewer_replicas || has_new_constraint {
+    if has_fewer_replicas || after.task.demands_more_than(&before.task) {
         return false;
     }
     let mut next = after.template();
