@@ -102,12 +102,16 @@ async fn keep_on_node(
     let response = timeout(RESPONSE_MAX, node.exchange(request)).await;
     let response = response.map_err(|_elapsed| "its engine does not respond")??;
     let mut without_data = Vec::new();
-    for mut kept in response.kept {
+    for kept in response.kept {
         let Some(task) = kept.task_id.parse().ok().filter(|id| tasks.contains(id)) else {
             continue;
         };
-        if let Some((target, error)) = kept.errors.pop_first() {
-            let failed_pin = FailedPin { target, error };
+        if let Some(error) = kept.errors.values().next() {
+            let targets = kept.errors.keys().chain(kept.names.keys());
+            let failed_pin = FailedPin {
+                targets: targets.cloned().collect(),
+                error: error.clone(),
+            };
             node.latest().failed_pins.insert(task, failed_pin);
             continue;
         }

@@ -249,7 +249,7 @@ pub enum ProblemCause {
         node: String,
     },
     /// The node has failed to keep the data that the service's only task has in a volume without a name. `detail` names
-    /// the directory and the error.
+    /// the directories and the error.
     DataNotKept {
         node: String,
         detail: String,

@@ -123,7 +123,7 @@ fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update()
     assert_eq!(lab.until_shell("cache", "ls -a /cache | xargs"), ". ..");
 }
 
-#[muster_lab::test(full(embedded), release(docker))]
+#[muster_lab::test(full(embedded, docker))]
 fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::V0_3));
@@ -203,10 +203,13 @@ fn data_that_cannot_be_pinned_is_a_problem() {
     let data_dir = lab.cluster[0].data_dir();
     // The engine cannot move a container's directory to another file system.
     shell(&data_dir, "mount -t tmpfs other engine/volumes");
-    lab.create("db", &format!("--replicas 2 {image}"));
+    lab.create(
+        "db",
+        &format!("--replicas 2 --mount target=/uploads {image}"),
+    );
     lab.muster("service scale --accept empty-volume db=1");
     lab.until_shown("status --format {{.Kind}}", "data-not-kept");
-    lab.until_shown("status", "cannot pin its data in /store");
+    lab.until_shown("status", "cannot pin its data in /store, /uploads");
     lab.shell("db", "echo rows >/store/rows");
     fails(&lab, "service update --env-add V=1 db", "is deleted");
 

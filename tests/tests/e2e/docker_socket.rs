@@ -22,7 +22,7 @@ fn request(socket: &Path, line: &str) -> (u16, String) {
     (status.parse().expect("a status"), response)
 }
 
-#[muster_lab::test(full(embedded), release(docker))]
+#[muster_lab::test(full(embedded, docker))]
 fn a_mount_of_dockers_socket_is_the_api_of_the_tasks_node() {
     let images = Images::make(&["1.0.0"]);
     let cluster = Cluster::local(binary(), &engine::real(), 1, 1);

@@ -93,11 +93,13 @@ impl Volumes {
     /// Creates a volume from a directory on the same file system, unless it has been moved there already.
     pub(super) fn adopt(&self, name: &str, files: &Path) -> Result<()> {
         self.create(name, &VolumeOptions::default())?;
-        if !self.files(name).exists()
+        if !self.files(name).try_exists().map_err(of_disk)?
             && let Err(error) = fs::rename(files, self.files(name))
         {
             // A listed volume would look as if it had the data.
-            fs::remove_dir_all(self.dir.join(name)).map_err(of_disk)?;
+            let empty_volume = self.dir.join(name);
+            fs::remove_file(empty_volume.join(OPTIONS_FILE)).map_err(of_disk)?;
+            fs::remove_dir(empty_volume).map_err(of_disk)?;
             return Err(of_disk(error));
         }
         for dir in [self.dir.join(name), self.dir.clone()] {

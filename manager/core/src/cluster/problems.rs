@@ -281,7 +281,7 @@ fn of_failed_pins(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         let task = image_volumes::only_task(state, service).filter(|task| task.id == *id)?;
         let cause = ProblemCause::DataNotKept {
             node: facts.node_name(task.node_id?),
-            detail: format!("{} ({})", failed_pin.target, failed_pin.error),
+            detail: format!("{} ({})", failed_pin.targets.join(", "), failed_pin.error),
         };
         Some(Problem {
             stack: service.spec.labels.get(STACK_LABEL).cloned(),

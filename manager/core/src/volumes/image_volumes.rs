@@ -11,8 +11,9 @@ use crate::state::State;
 /// A node's failure to keep the data that a task has in a volume without a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedPin {
-    /// The directory in the container.
-    pub target: String,
+    /// All directories of the container that have such data. None of them is pinned before all are.
+    pub targets: Vec<String>,
+    /// The first of the node's errors.
     pub error: String,
 }
 

@@ -115,8 +115,8 @@ impl ImageInspector {
                 continue;
             }
             let way_to_keep = if before.mode.replicas() == Some(1) {
-                "repeat the command once `muster volume ls` shows it, which takes seconds if all nodes are upgraded \
-                 and the task runs"
+                "repeat the command once `muster volume ls` shows it, which takes seconds if all nodes are upgraded, \
+                 the task runs, and `muster status` shows no problem of the service"
                     .to_owned()
             } else {
                 format!(
