@@ -118,11 +118,16 @@ impl S3Credentials {
     /// Reads [`Self::VARIABLES`] from an environment file, a shell script or the first profile with a key in
     /// `~/.aws/credentials`. A further profile is not read, because its keys belong to another account.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text = crate::parse::decode(bytes).unwrap_or_default();
+        let text = crate::parse::decode(bytes).map_err(|error| {
+            format!(
+                "the credentials for S3 cannot be read: {}; {}",
+                error.wrong, error.to_do
+            )
+        })?;
         let mut lines = Vec::new();
         let mut has_key = false;
         for line in text.split(['\n', '\r']) {
-            let line = line.trim_start_matches('\u{feff}').trim();
+            let line = line.trim();
             if line.starts_with('[') && has_key {
                 break;
             }
