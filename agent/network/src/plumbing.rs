@@ -59,6 +59,7 @@ use self::{
     desired::DesiredNetwork,
     entries::ForwardingEntries,
     kernel::{Kernel, Snapshot},
+    migrate::HostMigration,
     network::NetworkState,
     peers::{HostAddressCache, PeerLocations},
     rules::{Gateways, Rules},
@@ -92,9 +93,7 @@ pub struct Plumbing {
     /// Bridges of the previous process that this one has not checked yet.
     inherited: BTreeSet<String>,
     installed: Option<InstalledRules>,
-    /// Time until which the process of an earlier version may make its bypass again. `None` once the bypass
-    /// is gone for good.
-    bypass_until: Option<Instant>,
+    migration: HostMigration,
     /// Until this time, other rules are those of the previous process, and no damage.
     takeover_until: Instant,
     /// State of each network after the last call.
@@ -149,7 +148,7 @@ impl Plumbing {
             takeover_until: Instant::now() + TAKEOVER_MAX * u32::from(!gateways.is_empty()),
             gateways,
             installed: None,
-            bypass_until: Some(Instant::now() + TAKEOVER_MAX),
+            migration: HostMigration::new(Instant::now() + TAKEOVER_MAX),
             settled: BTreeMap::new(),
             firewall: None,
         })
@@ -246,16 +245,7 @@ impl Plumbing {
             let settled = NetworkState { want, is_complete };
             self.settled.insert(settled.want.id, settled);
         }
-        if let Some(until) = self.bypass_until {
-            let is_last = until <= Instant::now();
-            match migrate::remove_bypass(self.node).await {
-                Ok(()) if is_last => self.bypass_until = None,
-                Ok(()) => {}
-                Err(error) => {
-                    tracing::debug!(%error, "cannot remove the bypass of an earlier version")
-                }
-            }
-        }
+        self.migration.advance(self.node).await;
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //! choice is part of the membership's record.
 
 mod choice;
+mod migrate;
 mod processes;
 
 use std::{path::PathBuf, sync::Arc};

@@ -9,7 +9,9 @@
 
 pub(crate) mod replay;
 
-use muster_types::{node::Node, route::settings::RoutingSettings};
+use muster_types::{
+    node::Node, route::settings::RoutingSettings, runs::ServiceRole, stack::Release,
+};
 
 use crate::{
     command::{Command, ImageCommand, VolumeCommand},
@@ -55,6 +57,15 @@ pub fn predates_previous_release(manager: &Node) -> bool {
 /// to HTTPS hides that a private one is public. So each such route is a problem, and a further one needs consent.
 pub(crate) fn serves_unmapped_entry_points(settings: &RoutingSettings) -> bool {
     settings.entry_points.is_none()
+}
+
+/// Returns whether a stack's release has a service that Docker Swarm still runs. Only earlier versions recorded
+/// revisions with held services, and a rollback skips those revisions.
+pub(crate) fn has_held_service(release: &Release) -> bool {
+    release
+        .services
+        .values()
+        .any(|service| service.spec.role == ServiceRole::Held)
 }
 
 /// Returns whether the state records that it has an entry of this format.

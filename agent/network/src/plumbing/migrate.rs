@@ -3,7 +3,7 @@
 //! They set up a bypass for large transfers, which consists of one nftables table for each node and two settings of
 //! the host's connection tracking. [`super::Plumbing`] calls this module after its start, and when the node leaves.
 
-use std::{fs, io};
+use std::{fs, io, time::Instant};
 
 use muster_types::id::NodeId;
 
@@ -16,6 +16,35 @@ const SETTINGS: [&str; 2] = [
     "nf_conntrack_tcp_be_liberal",
     "nf_conntrack_tcp_ignore_invalid_rst",
 ];
+
+/// The progress of the removal after the start of a process.
+#[derive(Debug)]
+pub(super) struct HostMigration {
+    /// Time until which the previous process may create its bypass again. `None` once the bypass is gone for good.
+    bypass_until: Option<Instant>,
+}
+
+impl HostMigration {
+    /// `takeover_until` is the time by which the previous process has exited.
+    pub(super) fn new(takeover_until: Instant) -> Self {
+        Self {
+            bypass_until: Some(takeover_until),
+        }
+    }
+
+    /// Removes the bypass. Does nothing once a removal has succeeded after the exit of the previous process.
+    pub(super) async fn advance(&mut self, node: NodeId) {
+        let Some(until) = self.bypass_until else {
+            return;
+        };
+        let is_last = until <= Instant::now();
+        match remove_bypass(node).await {
+            Ok(()) if is_last => self.bypass_until = None,
+            Ok(()) => {}
+            Err(error) => tracing::debug!(%error, "cannot remove the bypass of an earlier version"),
+        }
+    }
+}
 
 /// Deletes the bypass table of this node. Restores the settings once no other node of the host has such a table.
 pub(super) async fn remove_bypass(node: NodeId) -> io::Result<()> {

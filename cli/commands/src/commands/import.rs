@@ -14,6 +14,7 @@
 mod copy;
 mod engine;
 mod journal;
+mod migrate;
 mod plan;
 mod probes;
 mod secrets;

@@ -10,7 +10,7 @@ use muster_proto::v1;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::nobody;
+use super::{migrate, nobody};
 use crate::{
     settings::{Engine, Settings},
     storage::data_dir,
@@ -44,7 +44,7 @@ pub(crate) enum ChoiceReason {
     /// Docker Engine responded when the host joined.
     DockerAnswered,
     NoDocker,
-    /// The host joined with a version that had Docker Engine only.
+    /// The membership's record named no engine. See [`migrate`].
     EarlierVersion,
     /// No Docker Engine responded, and the host cannot run containers itself.
     NoOther,
@@ -69,7 +69,7 @@ pub(crate) struct Choice {
 }
 
 impl Choice {
-    fn requested(kind: EngineKind) -> Self {
+    pub(super) fn requested(kind: EngineKind) -> Self {
         Self {
             kind,
             reason: ChoiceReason::Requested,
@@ -113,16 +113,9 @@ pub(crate) async fn choose(settings: &Settings) -> Choice {
     Choice { kind, reason }
 }
 
-/// Returns the engine that has the containers of a member. Records of earlier versions name none.
-/// The containers are then in Docker Engine, unless they are simulated.
+/// Returns the engine that has the containers of a member.
 pub(crate) fn recorded(requested: Engine, record: Option<Choice>) -> Choice {
-    record.unwrap_or(match requested {
-        Engine::Sim => Choice::requested(EngineKind::Sim),
-        Engine::Auto | Engine::Docker | Engine::Embedded => Choice {
-            kind: EngineKind::Docker,
-            reason: ChoiceReason::EarlierVersion,
-        },
-    })
+    record.unwrap_or_else(|| migrate::unrecorded_choice(requested))
 }
 
 /// Returns the engine with which a member continues after a start of its daemon.

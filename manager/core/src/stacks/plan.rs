@@ -11,7 +11,6 @@ use std::{
 
 use muster_types::{
     preview::Preview,
-    runs::ServiceRole,
     service::ServiceSpec,
     stack::{
         DeploymentStage, DeploymentStep, Release, ReleaseFile, RevisionCause, RevisionStatus,
@@ -234,7 +233,7 @@ fn default_revision<'a>(
     let newest_first = stack.revisions.iter().rev();
     let mut candidates: Vec<&StackRevision> = newest_first
         .filter(|revision| revision.status == RevisionStatus::Deployed)
-        .filter(|revision| !has_held_service(&revision.release))
+        .filter(|revision| !crate::migrate::has_held_service(&revision.release))
         .collect();
     let last_working = candidates
         .iter()
@@ -280,14 +279,6 @@ fn default_revision<'a>(
         });
     }
     Ok(chosen)
-}
-
-/// Returns whether the release has a service that Docker Swarm still runs. Earlier versions have recorded those.
-fn has_held_service(release: &Release) -> bool {
-    release
-        .services
-        .values()
-        .any(|service| service.spec.role == ServiceRole::Held)
 }
 
 /// Returns whether a rollback to the revision would change what runs now.

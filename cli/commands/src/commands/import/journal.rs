@@ -4,8 +4,8 @@
 //! written before the first service is removed, and stays until the switch is undone. Swarm cannot change the content
 //! of a config, so later progress is recorded in its labels.
 //!
-//! The content is a JSON list of [`SavedService`] in gzip. Journals from before version 0.3.0 may still be in a Swarm.
-//! They have no labels, and only `ID` and `Spec` of each service.
+//! The content is a JSON list of [`SavedService`] in gzip. [`super::migrate`] interprets a journal that lacks the
+//! labels or the activity of its services.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,7 @@ pub(super) struct SwitchJournal {
     /// Id of the config.
     pub(super) id: String,
     pub(super) services: Vec<SavedService>,
-    /// Whether the switch has succeeded. It is `None` in a journal from before version 0.3.0.
+    /// Whether the switch has succeeded. It is `None` if the config lacks the label.
     pub(super) is_finished: Option<bool>,
     /// The hosts to which an undo returns the services. It is empty unless an undo has begun.
     pub(super) undo_hosts: DataHosts,

@@ -32,6 +32,7 @@ use serde::Deserialize;
 use super::{AnonymousVolumes, data::has_data};
 use crate::commands::import::{
     journal::{SavedService, SwarmActivity},
+    migrate,
     survey::SwarmSurvey,
     swarm::{SwarmFile, SwarmNetwork, SwarmService, SwarmTask, SwarmTaskState},
 };
@@ -191,14 +192,12 @@ impl ImportedService {
 
     /// Returns the number of tasks that must run after the switch. It is never more than Swarm ran.
     ///
-    /// A journal from before version 0.3.0 does not say how many that were. A replicated service then needs all of its
-    /// replicas. For a global service the result is `None`, which stands for all tasks that Muster gives it.
+    /// `None` stands for all tasks that Muster gives a global service.
     pub(super) fn needed_tasks(&self, survey: &SwarmSurvey) -> Option<usize> {
         match (self.spec.mode, &self.saved.activity) {
             (Mode::Replicated { replicas }, Some(activity)) => {
                 Some(activity.running.len().min(replicas as usize))
             }
-            (Mode::Replicated { replicas }, None) => Some(replicas as usize),
             (Mode::Global, Some(activity)) if activity.running.is_empty() => Some(0),
             (Mode::Global, Some(activity)) => {
                 // Only the hosts that have joined Muster get a task, but the service must not vanish altogether.
@@ -208,8 +207,8 @@ impl ImportedService {
                     .filter_map(|host| survey.muster_node(host));
                 Some(joined_nodes.count().max(1))
             }
-            (Mode::Global, None) => None,
-            (Mode::ReplicatedJob { .. } | Mode::GlobalJob, _) => Some(0),
+            (Mode::ReplicatedJob { .. } | Mode::GlobalJob, Some(_)) => Some(0),
+            (mode, None) => migrate::needed_tasks(mode),
         }
     }
 

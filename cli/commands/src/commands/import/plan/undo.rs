@@ -25,6 +25,7 @@ use crate::{
     commands::{
         import::{
             journal::{DataHosts, SavedService, SwitchJournal},
+            migrate,
             survey::{SwarmSurvey, is_held},
         },
         volume::progress::is_active,
@@ -136,11 +137,7 @@ pub(super) fn has_finished(survey: &SwarmSurvey, journal: &SwitchJournal) -> boo
     }
     match journal.is_finished {
         Some(is_finished) => is_finished,
-        // A journal from before version 0.3.0 counts as finished while Muster runs one of its services.
-        None => {
-            let mut names = journal.services.iter().map(|saved| saved.spec.name());
-            names.any(|name| survey.active_service(name).is_some())
-        }
+        None => migrate::has_finished(survey, journal),
     }
 }
 
