@@ -8,8 +8,8 @@
 //! if an older agent would do something wrong. After a header of version 2, the stream carries datagrams.
 //!
 //! The header's last field requests a [`HopMode`]. An agent that grants it responds with [`HopResult::Accepted`],
-//! a length of one byte, and that many bytes of fields. A proxy process of release 0.2 can outlive the upgrade of its
-//! daemon. It sends no mode, and responds with [`HopResult::Connected`] whichever mode was requested.
+//! a length of one byte, and that many bytes of fields. The positive response to [`HopMode::Plain`] is
+//! [`HopResult::Connected`], which has no fields.
 
 pub(super) mod framed;
 pub(super) mod pool;

@@ -37,7 +37,8 @@ pub enum Engine {
 /// What a node listens on unless a flag names an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum IpFamilies {
-    /// Of a membership that began before version 0.3. The host's firewall may not cover IPv6.
+    /// IPv4 only. It applies if the membership's record names no families, because the host's firewall may not
+    /// cover IPv6.
     #[default]
     Ipv4,
     Both,

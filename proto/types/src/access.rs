@@ -78,7 +78,7 @@ pub struct AccessToken {
     pub parent: Option<TokenId>,
     pub created_at: Timestamp,
     pub expires_at: Option<Timestamp>,
-    /// The caller that has created a token. Version 0.2 recorded none.
+    /// The caller that has created a token. `None` if no caller is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
     /// The leader has later uses in its memory for some minutes.

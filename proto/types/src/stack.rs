@@ -54,7 +54,7 @@ pub struct StackRevision {
     /// The command that created the revision.
     pub version: Version,
     pub created_at: Timestamp,
-    /// The caller, as in the audit log. Empty for a takeover, and in revisions of earlier versions.
+    /// The caller, as in the audit log. Empty for a takeover, and if the caller is unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
     pub cause: RevisionCause,

@@ -78,7 +78,7 @@ pub(crate) struct Record {
     pub(crate) node_id: NodeId,
     /// `host:port`.
     pub(crate) advertise_addr: String,
-    /// `None` in the records of earlier versions, and after a restore or a recovery at another address.
+    /// `None` if the source is unknown, for example after a restore or a recovery at another address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) address_source: Option<AddressSource>,
     #[serde(default)]

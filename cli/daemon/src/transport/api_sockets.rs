@@ -54,7 +54,7 @@ pub(crate) fn bind(
     add(socket::open(settings, &full, group), Access::Full, is_named)?;
     let is_named = settings.docker_api_read_only_socket.is_some();
     if !is_named {
-        // A mount under an earlier version may have created an empty directory in the socket's place.
+        // A bind mount of the path creates an empty directory there if the socket is missing.
         drop(fs::remove_dir(&paths.read_only));
     }
     let read_only = socket::open(settings, &paths.read_only, group);

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VolumeCommand {
-    /// Begins to pin volumes in a cluster that an earlier version has created. Their tasks wait for `Confirm`.
+    /// Begins to pin volumes in a cluster that has never pinned one. Tasks with volumes wait for `Confirm`.
+    /// [`crate::migrate::first_command`] returns this command.
     Begin,
     /// The nodes have reported their volumes since `Begin` or since a recovery.
     Confirm,
@@ -38,7 +39,8 @@ pub enum VolumeCommand {
         content: ExpectedContent,
     },
     Operation(Box<super::OperationCommand>),
-    /// Only version 0.3 proposes this, to note whether the node's agent is of version 0.2.
+    /// Adds the node to `earlier_agents` in the state, or removes it. This version never proposes the command. It
+    /// applies the entries of stored logs and of a leader of the previous release.
     NoteAgent {
         node: NodeId,
         is_earlier: bool,

@@ -260,7 +260,7 @@ impl RunAgenda {
                     )
                 })
             } else if slots.is_empty() {
-                // Earlier versions have accepted such a schedule.
+                // Validation rejects a schedule with 0 replicas, but a stored spec can have one.
                 Some((RunResult::Failed, "it has 0 replicas".to_owned(), None))
             } else {
                 Some((RunResult::Succeeded, String::new(), None))

@@ -41,7 +41,7 @@ fn is_between_symbols(value: &str) -> bool {
 }
 
 /// Parses a constraint as it is sent and displayed. Quotes around the value are part of it, because
-/// the first release stored them, and services with such constraints must stay readable.
+/// a stored constraint can have a value with quotes, and must be read back unchanged.
 pub fn sent_constraint(text: &str) -> Result<Constraint, ParseError> {
     read_constraint(text, |value| Ok(if value == EMPTY { "" } else { value }))
 }

@@ -53,8 +53,8 @@ pub struct Args {
     )]
     pub data_dir: PathBuf,
 
-    /// Address for connections of other nodes; without an IP, IPv4 and IPv6, or only IPv4 on a node
-    /// that joined before version 0.3
+    /// Address for connections of other nodes; without an IP, IPv4 and IPv6, or only IPv4 if that
+    /// was the default when the node joined
     #[arg(long, value_name = "IP:PORT", default_value = ":7377", value_parser = listen_addr)]
     pub listen_addr: ListenAddress,
 
