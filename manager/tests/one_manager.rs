@@ -188,7 +188,7 @@ fn describe(id: NodeId, address: &str) -> Command {
 
 fn service(id: ServiceId, name: &str, replicas: u32) -> Command {
     let task = TaskSpec {
-        is_lenient: false,
+        has_compose_semantics: false,
         container: ContainerSpec::new("myapp:1.0.0"),
         resources: ResourceRequirements::default(),
         restart: RestartPolicy::default(),

@@ -27,7 +27,7 @@ pub(crate) fn assignment(number: u128) -> Arc<Assignment> {
         force_update: 0,
         on_isolation: OnIsolation::default(),
         networks: Vec::new(),
-        is_lenient: false,
+        has_compose_semantics: false,
     };
     Arc::new(Assignment {
         task_id: TaskId::from_bits(number),

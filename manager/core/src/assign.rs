@@ -317,7 +317,7 @@ pub fn limits_in_service(
 
 #[must_use]
 pub fn limits_of_task(cluster: &ClusterSpec, task: &TaskSpec) -> Limits {
-    if task.is_lenient {
+    if task.has_compose_semantics {
         limits_in_project(cluster, &task.resources)
     } else {
         limits(cluster, &task.resources)

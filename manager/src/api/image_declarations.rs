@@ -50,13 +50,15 @@ impl ImageInspector {
             (&old.image, &old.pin) == (image, &container.pin)
         });
         // A warning is worth a query only if the image has just been resolved.
-        if !(spec.task.is_lenient || needs_check && is_pinned && with_same_image.is_none()) {
+        if !(spec.task.has_compose_semantics
+            || needs_check && is_pinned && with_same_image.is_none())
+        {
             return Ok(None);
         }
-        let was_inspected = with_same_image.is_some_and(|before| before.task.is_lenient);
+        let was_inspected = with_same_image.is_some_and(|before| before.task.has_compose_semantics);
         let (declared, warning) = match self.declarations(container, credentials).await {
             Ok(declared) => (declared, None),
-            Err(_) if was_inspected || !spec.task.is_lenient => (None, None),
+            Err(_) if was_inspected || !spec.task.has_compose_semantics => (None, None),
             Err(why) => {
                 let problem = format!(
                     "image {image} cannot be read ({why}), and no node reports it; check its name and \
@@ -81,7 +83,7 @@ impl ImageInspector {
         });
         match problem {
             // `stack deploy` has always accepted it.
-            _ if !spec.task.is_lenient => {
+            _ if !spec.task.has_compose_semantics => {
                 Ok(problem.map(|problem| format!("service {}: {problem}", spec.name)))
             }
             Some(problem) => Err(Status::failed_precondition(problem)),

@@ -132,7 +132,7 @@ mod tests {
 
     fn assignment(task: u128, fence: u64, desired: DesiredState) -> Assignment {
         let spec = TaskSpec {
-            is_lenient: false,
+            has_compose_semantics: false,
             container: ContainerSpec::new("app:1"),
             resources: Default::default(),
             restart: Default::default(),

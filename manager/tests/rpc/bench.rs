@@ -464,7 +464,7 @@ pub(crate) fn replicated(name: &str, image: &str, replicas: u32) -> ServiceSpec 
         name: name.to_owned(),
         labels: BTreeMap::new(),
         task: TaskSpec {
-            is_lenient: false,
+            has_compose_semantics: false,
             container: ContainerSpec::new(image),
             resources: ResourceRequirements::default(),
             restart: RestartPolicy::default(),

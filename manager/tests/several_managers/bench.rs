@@ -512,7 +512,7 @@ pub(crate) fn create(number: u64) -> v1::CreateServiceRequest {
 
 fn spec(number: u64, bytes: usize) -> ServiceSpec {
     let task = TaskSpec {
-        is_lenient: false,
+        has_compose_semantics: false,
         container: ContainerSpec::new("myapp:1.0.0"),
         resources: ResourceRequirements::default(),
         restart: RestartPolicy::default(),

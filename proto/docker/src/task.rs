@@ -94,7 +94,7 @@ objects! {
 pub fn write(task: &TaskSpec, ids: &dyn ObjectIds) -> TaskTemplate {
     let TaskSpec {
         // Swarm has no such field. `keep_own` keeps it.
-        is_lenient: _,
+        has_compose_semantics: _,
         container,
         resources,
         restart,
@@ -214,7 +214,7 @@ pub(crate) fn read(
         aliases: network.aliases.clone(),
     });
     Ok(TaskSpec {
-        is_lenient: false,
+        has_compose_semantics: false,
         container,
         resources: kept_or(
             now.map(|(s, b)| (&s.resources, &b.resources)),

@@ -281,7 +281,7 @@ fn task_spec() -> impl Strategy<Value = TaskSpec> {
             |(container, limits, reservations, restart, placement, force_update, others)| {
                 let (on_isolation, networks) = others;
                 TaskSpec {
-                    is_lenient: force_update % 2 == 1,
+                    has_compose_semantics: force_update % 2 == 1,
                     container,
                     resources: ResourceRequirements {
                         limits,

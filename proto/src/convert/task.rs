@@ -21,7 +21,7 @@ impl From<&TaskSpec> for v1::TaskSpec {
             force_update,
             on_isolation,
             networks,
-            is_lenient,
+            has_compose_semantics,
         } = domain;
         Self {
             container: Some((container).into()),
@@ -30,7 +30,7 @@ impl From<&TaskSpec> for v1::TaskSpec {
             restart: Some((restart).into()),
             placement: Some((placement).into()),
             force_update: *force_update,
-            is_lenient: *is_lenient,
+            is_lenient: *has_compose_semantics,
             on_isolation: v1::OnIsolation::from(*on_isolation).into(),
             networks: networks.iter().map(Into::into).collect(),
         }
@@ -49,7 +49,7 @@ impl TryFrom<v1::TaskSpec> for TaskSpec {
             restart: field::required("restart", wire.restart)?,
             placement: field::required("placement", wire.placement)?,
             force_update: wire.force_update,
-            is_lenient: wire.is_lenient,
+            has_compose_semantics: wire.is_lenient,
             on_isolation: field::choice::<v1::OnIsolation, _>("on_isolation", wire.on_isolation)?,
             networks: wire.networks.into_iter().map(Into::into).collect(),
         })

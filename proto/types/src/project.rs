@@ -118,7 +118,7 @@ impl ServiceSpec {
     /// services.
     #[must_use]
     pub fn is_of_project(&self) -> bool {
-        self.task.is_lenient || self.labels.contains_key(PROJECT_LABEL)
+        self.task.has_compose_semantics || self.labels.contains_key(PROJECT_LABEL)
     }
 
     /// Returns a mount that keeps the data at the target from one task of a slot to the next, as Compose keeps a volume
@@ -192,7 +192,7 @@ impl ServiceSpec {
         !self.mode.is_job()
             && self.mode.replicas() != Some(0)
             && self.role == ServiceRole::Ordinary
-            && !self.task.is_lenient
+            && !self.task.has_compose_semantics
             && !self.has_scratch_volumes()
     }
 

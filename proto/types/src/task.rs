@@ -37,11 +37,25 @@ pub struct TaskSpec {
     /// The first one is the network whose gateway the containers use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkAttachment>,
-    /// Whether health checks work as in Docker Compose: they do not block traffic, and they never stop a service for
-    /// good. While no task is ready, the service's name resolves to its starting tasks. A task that was unhealthy or
-    /// never ran is replaced, whatever the restart condition.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_lenient: bool,
+    /// Whether the task behaves like a container of Docker Compose. `muster up` sets this for every service that is
+    /// not a job. It has these effects:
+    ///
+    /// - While no task is ready, the service's name resolves to its starting tasks, unless the container has `checks`.
+    /// - A task that was unhealthy or never ran is replaced, whatever the restart condition.
+    /// - The cluster's default memory limit does not apply.
+    /// - A deployment restarts a service that has given up.
+    /// - A deployment watches tasks that have to settle for the `monitor` period of an update.
+    /// - A deployment inspects the image and keeps the volumes that the image declares. It is rejected if another
+    ///   service depends on a health check that neither the file nor the image has.
+    /// - The service counts as part of a project; see [`crate::service::ServiceSpec::is_of_project`].
+    ///
+    /// Stored data and the protobuf field call it `is_lenient`.
+    #[serde(
+        rename = "is_lenient",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub has_compose_semantics: bool,
 }
 
 impl TaskSpec {
@@ -88,13 +102,13 @@ impl TaskSpec {
             force_update: 0,
             on_isolation: OnIsolation::default(),
             networks: Vec::new(),
-            is_lenient: false,
+            has_compose_semantics: false,
         }
     }
 
     /// Takes the settings for which Docker's API has no place from the spec that a client of that API has changed.
     pub fn keep_restrictions(&mut self, before: &TaskSpec) {
-        self.is_lenient = before.is_lenient;
+        self.has_compose_semantics = before.has_compose_semantics;
         let new = &mut self.container;
         let old = &before.container;
         new.checks.clone_from(&old.checks);
@@ -141,7 +155,7 @@ impl TaskSpec {
             force_update,
             on_isolation,
             networks,
-            is_lenient,
+            has_compose_semantics,
         } = self;
         let mut keys = container.changed_keys(&after.container);
         keys.extend(changed_keys::select(&[
@@ -149,7 +163,7 @@ impl TaskSpec {
             ("resources", *resources != after.resources),
             (
                 "restart_policy",
-                *restart != after.restart || *is_lenient != after.is_lenient,
+                *restart != after.restart || *has_compose_semantics != after.has_compose_semantics,
             ),
             ("placement", *placement != after.placement),
             ("on_isolation", *on_isolation != after.on_isolation),
@@ -186,7 +200,7 @@ impl Template {
             force_update,
             on_isolation,
             networks: _,
-            is_lenient: _,
+            has_compose_semantics: _,
         } = spec;
         let stop_grace_period = match on_isolation {
             OnIsolation::Keep => container.stop_grace_period,

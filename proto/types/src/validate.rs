@@ -121,7 +121,7 @@ fn rules(spec: &ServiceSpec) -> Result {
         restart: _,
         // Every value is valid.
         force_update: _,
-        is_lenient: _,
+        has_compose_semantics: _,
     } = task;
     service_name(name)?;
     labels::check("labels", "service", &spec.all_labels())?;

@@ -83,7 +83,7 @@ pub(super) fn body(
         placement: _,
         force_update: _,
         on_isolation: _,
-        is_lenient: _,
+        has_compose_semantics: _,
     } = &assignment.template.spec;
     let ContainerSpec {
         entrypoint,

@@ -76,7 +76,7 @@ pub(super) fn definition(
         placement: _,
         force_update: _,
         on_isolation: _,
-        is_lenient: _,
+        has_compose_semantics: _,
     } = &assignment.template.spec;
     let ContainerSpec {
         image: image_name,

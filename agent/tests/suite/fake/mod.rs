@@ -554,7 +554,7 @@ pub(crate) fn task(number: u128) -> TaskId {
 pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
     let env = env.iter().map(|entry| (*entry).to_owned()).collect();
     let spec = TaskSpec {
-        is_lenient: false,
+        has_compose_semantics: false,
         container: ContainerSpec {
             env,
             ..ContainerSpec::new("web:1")

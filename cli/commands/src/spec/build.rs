@@ -161,7 +161,7 @@ pub fn spec(
             restart: job::restart_default(mode),
             placement,
             force_update: 0,
-            is_lenient: false,
+            has_compose_semantics: false,
             on_isolation: OnIsolation::default(),
             networks: Vec::new(),
         },

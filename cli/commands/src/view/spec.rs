@@ -137,7 +137,7 @@ fn adapt_task(shown: &mut Value, task: &TaskSpec) {
     if let Some(owner) = &task.container.options.network_of {
         shown["Networks"] = json!([{"Target": format!("service:{owner}")}]);
     }
-    if task.is_lenient {
+    if task.has_compose_semantics {
         shown["Lenient"] = json!(true);
     }
     let platforms = task.placement.platforms.iter();

@@ -46,9 +46,9 @@ impl Project {
             };
             // Compose resets the scale at each `up`, even if the file names no number of replicas.
             service.has_replicas = true;
-            service.spec.task.is_lenient = !service.spec.mode.is_job();
-            // `is_lenient` also shows that `muster up` has deployed a project. Jobs are never lenient, so a project
-            // that has only jobs needs a label instead.
+            service.spec.task.has_compose_semantics = !service.spec.mode.is_job();
+            // `has_compose_semantics` also shows that `muster up` has deployed a project. It is never set for a
+            // job, so a project that has only jobs needs a label instead.
             if has_only_jobs {
                 let labels = &mut service.spec.labels;
                 labels.insert(PROJECT_LABEL.to_owned(), "true".to_owned());

@@ -75,7 +75,7 @@ pub(super) fn read(
             container: container(&fields, image, findings),
             // Files have no key for these.
             force_update: 0,
-            is_lenient: false,
+            has_compose_semantics: false,
             on_isolation: OnIsolation::default(),
             // `deploy::read` and `networks::join` set these.
             resources: ResourceRequirements::default(),

@@ -129,7 +129,7 @@ volumes: {data: }
         stack
             .services
             .values()
-            .all(|service| service.has_replicas && service.spec.task.is_lenient)
+            .all(|service| service.has_replicas && service.spec.task.has_compose_semantics)
     );
     assert_eq!(stack.always_pulled.iter().collect::<Vec<_>>(), ["db"]);
     let mounts = task("db").container.mounts.iter();

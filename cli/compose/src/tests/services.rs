@@ -129,7 +129,7 @@ fn a_small_service_has_defaults() {
                                     ],
                                 },
                             ],
-                            is_lenient: false,
+                            has_compose_semantics: false,
                         },
                         mode: Replicated {
                             replicas: 1,
@@ -560,7 +560,7 @@ fn every_key_reaches_the_spec() {
                                     ],
                                 },
                             ],
-                            is_lenient: false,
+                            has_compose_semantics: false,
                         },
                         mode: Replicated {
                             replicas: 3,

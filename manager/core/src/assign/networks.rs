@@ -174,7 +174,7 @@ fn member_names(state: &State, service: ServiceId) -> Vec<String> {
 /// Returns whether the task takes connections while no task of its service is ready.
 fn stands_in(task: &Task) -> bool {
     let spec = &task.template.spec;
-    spec.is_lenient
+    spec.has_compose_semantics
         && spec.container.checks.is_empty()
         && task.is_active()
         && task.status.state == TaskState::Starting

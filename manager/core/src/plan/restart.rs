@@ -125,10 +125,10 @@ fn delay_min(task: &Task, failures: u32) -> Duration {
     }
 }
 
-/// Returns whether a lenient task has failed in a way that ends no container of Docker Compose.
+/// Returns whether a task with Compose semantics has failed in a way that ends no container of Docker Compose.
 fn is_excused(task: &Task) -> bool {
     let evidence = task.status.evidence.as_ref();
-    task.template.spec.is_lenient
+    task.template.spec.has_compose_semantics
         && (task.status.state == TaskState::Rejected
             || evidence.is_some_and(|found| found.health.is_some()))
 }

@@ -260,7 +260,7 @@ impl Comparison<'_> {
         let may_restart = !self.is_rollback && !self.leftovers.contains(spec.name.as_str());
         let summary = progress::summary(self.state, existing, self.down);
         // Docker Compose starts a failed container again with each `up`.
-        let is_retried = may_restart && summary.has_given_up && spec.task.is_lenient;
+        let is_retried = may_restart && summary.has_given_up && spec.task.has_compose_semantics;
         let is_held = existing.rollout.as_ref().is_some_and(|rollout| {
             rollout.state.is_held() && !(is_retried && rollout.hold == Some(PauseReason::Failure))
         });

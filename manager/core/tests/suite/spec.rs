@@ -32,7 +32,7 @@ pub(crate) fn base(name: &str) -> ServiceSpec {
         name: name.to_owned(),
         labels: BTreeMap::new(),
         task: TaskSpec {
-            is_lenient: false,
+            has_compose_semantics: false,
             container: ContainerSpec::new("v1"),
             resources: ResourceRequirements::default(),
             restart: RestartPolicy::default(),
@@ -258,7 +258,7 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
                     Some(kind.check(Probe::Tcp { port: 80 }));
             }
         }
-        "lenient" => spec.task.is_lenient = true,
+        "lenient" => spec.task.has_compose_semantics = true,
         "restart-delay" => spec.task.restart.delay = Some(duration(value)),
         "attempts" => spec.task.restart.max_attempts = Some(number(value)),
         "window" => spec.task.restart.window = duration(value),

@@ -43,7 +43,7 @@ impl ImageInspector {
         }
         // The import has checked the volumes of Swarm's containers.
         let is_imported = before.is_none() && spec.runs.origin().is_some();
-        if spec.role != ServiceRole::Ordinary || spec.task.is_lenient || is_imported {
+        if spec.role != ServiceRole::Ordinary || spec.task.has_compose_semantics || is_imported {
             return Ok(warnings);
         }
         if choice == Some(SCRATCH) {

@@ -280,9 +280,9 @@ fn check_command(
     stack: &str,
     services: &[(ReleaseService, ServiceOptions)],
 ) -> Result<(), Status> {
-    let is_of_stack_deploy = services
-        .iter()
-        .any(|(service, _)| !service.spec.task.is_lenient && !service.spec.mode.is_job());
+    let is_of_stack_deploy = services.iter().any(|(service, _)| {
+        !service.spec.task.has_compose_semantics && !service.spec.mode.is_job()
+    });
     if !is_of_stack_deploy {
         return Ok(());
     }

@@ -126,7 +126,7 @@ impl DockerHarness {
         let mut limits = Limits::default();
         change(&mut container, &mut limits);
         let spec = TaskSpec {
-            is_lenient: false,
+            has_compose_semantics: false,
             container,
             resources: ResourceRequirements::default(),
             restart: RestartPolicy::default(),

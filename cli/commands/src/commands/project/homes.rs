@@ -455,8 +455,8 @@ impl HomeFinder<'_> {
         let deployed = self.cluster.service(&service.spec.name)?;
         let mut deployed_mounts = deployed.task.container.mounts.iter();
         let deployed_mount = deployed_mounts.find(|candidate| candidate.is_at(&mount.target))?;
-        let is_from_up =
-            deployed.task.is_lenient || labelled_source(deployed, deployed_mount).is_some();
+        let is_from_up = deployed.task.has_compose_semantics
+            || labelled_source(deployed, deployed_mount).is_some();
         let node_path = Path::new(deployed_mount.bind_source()?);
         if is_from_up || !node_path.ends_with(source_suffix(source)) || !can_be_pinned(node_path) {
             return None;

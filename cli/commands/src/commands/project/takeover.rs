@@ -369,7 +369,8 @@ fn changed_data_error(
 fn can_keep_unnamed_volume(spec: &ServiceSpec, target: &str) -> bool {
     let container = &spec.task.container;
     let is_kept = |mount: &Mount| mount.is_at(target) && spec.keeps(mount);
-    spec.task.is_lenient && (!container.has_target(target) || container.mounts.iter().any(is_kept))
+    spec.task.has_compose_semantics
+        && (!container.has_target(target) || container.mounts.iter().any(is_kept))
 }
 
 /// Gives each service the volumes without a name that its container of Docker Compose had. Such a volume keeps the

@@ -287,7 +287,7 @@ fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
         &["db: /srv/releases/7/pg:/data /mnt/minio/other:/x"],
         &mut cluster,
     );
-    cluster.services[0].task.is_lenient = false;
+    cluster.services[0].task.has_compose_semantics = false;
     for name in ["shop_project.media", "shop_project.conf"] {
         cluster.project.volumes.push(PinnedVolume {
             name: name.to_owned(),

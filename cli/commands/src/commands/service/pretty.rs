@@ -61,7 +61,7 @@ pub fn text(service: &ServiceView, networks: &[Network], now: Timestamp) -> Stri
         networks: _,
         // It only counts forced updates.
         force_update: _,
-        is_lenient,
+        has_compose_semantics,
     } = task;
     lines
         .top("ID", &service.id)
@@ -95,7 +95,7 @@ pub fn text(service: &ServiceView, networks: &[Network], now: Timestamp) -> Stri
     lines.heading("Resources");
     show_resources(&mut lines, resources, service.limits.as_ref());
     lines.heading("Restart");
-    if *is_lenient {
+    if *has_compose_semantics {
         lines.under("Unhealthy", "replaced, whatever the condition");
     }
     show_restart(&mut lines, restart);

@@ -319,7 +319,7 @@ impl<'a> PolicyCheck<'a> {
             restart: _,
             placement: _,
             force_update: _,
-            is_lenient: _,
+            has_compose_semantics: _,
             on_isolation: _,
         } = task;
         let stack = stack_of(service);

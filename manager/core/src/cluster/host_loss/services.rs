@@ -200,7 +200,8 @@ impl<'a> LossComparison<'a> {
         let pin = &service.spec.task.container.pin;
         let restart = &service.spec.task.restart;
         let is_skipped = matches!(pin, Some(ImagePin::LocalId(_) | ImagePin::Cluster(_)))
-            && (restart.condition != RestartCondition::None || service.spec.task.is_lenient)
+            && (restart.condition != RestartCondition::None
+                || service.spec.task.has_compose_semantics)
             && restart.max_attempts.is_none();
         let queried = self
             .query

@@ -36,7 +36,7 @@ pub(crate) const NOW: Timestamp = Timestamp::from_millis(1_000_000_000);
 
 pub(crate) fn template() -> Template {
     let spec = TaskSpec {
-        is_lenient: false,
+        has_compose_semantics: false,
         container: ContainerSpec::new("sim:1"),
         resources: ResourceRequirements::default(),
         restart: RestartPolicy::default(),

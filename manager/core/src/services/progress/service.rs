@@ -276,7 +276,8 @@ impl ServiceJudge {
         // again after a failure, or tasks that fail rarely would be watched for ever.
         let spec = &view.service.spec;
         let watched = elapsed.saturating_sub(*self.first_full_at.get_or_insert(elapsed));
-        let is_watched = spec.task.is_lenient && !settle.is_zero() && watched < spec.update.monitor;
+        let is_watched =
+            spec.task.has_compose_semantics && !settle.is_zero() && watched < spec.update.monitor;
         let awaits_primary = spec.task.container.checks.primary.is_some()
             && !slots.is_empty()
             && watched < ELECTION_MAX

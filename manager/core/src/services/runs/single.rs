@@ -33,7 +33,7 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId, kind: RunKind) ->
     };
     spec.endpoint.mode = EndpointMode::RoundRobin;
     spec.task.resources.reservations = Default::default();
-    spec.task.is_lenient = false;
+    spec.task.has_compose_semantics = false;
     spec.task.container.checks = Default::default();
     spec.task.restart = RestartPolicy {
         condition: RestartCondition::None,

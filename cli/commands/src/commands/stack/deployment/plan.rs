@@ -250,7 +250,9 @@ fn runs_again(spec: &ServiceSpec, tasks: &[&v1::TaskChange]) -> bool {
         .iter()
         .filter(|task| task.effect() == TaskEffect::Start)
         .count();
-    spec.task.is_lenient && started > 0 && spec.mode.replicas() == started.try_into().ok()
+    spec.task.has_compose_semantics
+        && started > 0
+        && spec.mode.replicas() == started.try_into().ok()
 }
 
 /// Groups the tasks by what happens to them. The nodes of new tasks are left out, because they depend on the
