@@ -123,9 +123,9 @@ impl TryFrom<&v1::NodeVolume> for VolumeCopy {
             None if wire.is_remote => Self::Remote,
             None if wire.is_unreadable => Self::Unreadable,
             None => match wire.finding {
-                Some(found) if found.is_shared => Self::Shared,
-                Some(found) if found.is_empty => Self::Empty,
-                Some(found) => Self::Found(found.digest),
+                Some(finding) if finding.is_shared => Self::Shared,
+                Some(finding) if finding.is_empty => Self::Empty,
+                Some(finding) => Self::Found(finding.digest),
                 None => Self::Unmarked,
             },
         })

@@ -17,12 +17,9 @@ pub(super) struct RequestMatcher {
 
 impl RequestMatcher {
     fn and(&self, other: &Self) -> Option<Self> {
-        let [wide, narrow] =
-            if (self.path.len(), self.is_exact) < (other.path.len(), other.is_exact) {
-                [self, other]
-            } else {
-                [other, self]
-            };
+        let is_wider = (self.path.len(), self.is_exact) < (other.path.len(), other.is_exact);
+        let wide = if is_wider { self } else { other };
+        let narrow = if is_wider { other } else { self };
         let paths_meet =
             narrow.path.starts_with(&wide.path) && (!wide.is_exact || wide.path == narrow.path);
         let hosts_meet = self.host.is_empty() || other.host.is_empty() || self.host == other.host;

@@ -114,7 +114,8 @@ fn grants() -> impl Strategy<Value = BTreeSet<Grant>> {
         Grant::new(GrantKind::Port, "8000"),
         GuardedSetting::HostPid.into(),
     ];
-    prop::sample::subsequence(all, 0..=4).prop_map(BTreeSet::from_iter)
+    prop::sample::subsequence(all, 0..=4)
+        .prop_map(|grants| grants.into_iter().collect::<BTreeSet<_>>())
 }
 
 proptest! {

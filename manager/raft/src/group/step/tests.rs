@@ -194,7 +194,8 @@ proptest! {
         let voting = voting.into_iter().chain([ME]).collect::<BTreeSet<_>>();
         let learning = learning.difference(&voting).copied().collect::<Vec<_>>();
         let managers = managers.into_iter().chain([ME]).collect::<BTreeSet<_>>();
-        let (mut group, wanted) = (group(voting, learning), wanted(managers.iter().copied()));
+        let mut group = group(voting, learning);
+        let wanted = wanted(managers.iter().copied());
         for _ in 0..40 {
             match next_step(&group, &wanted, ME) {
                 Some(step) => group = carried_out(group, step),
