@@ -129,15 +129,7 @@ impl volumes_server::Volumes for VolumesApi {
         validate::named_volume(&name, &labels).map_err(|error| status::malformed(&error))?;
         self.refresh(&name).await?;
         let inspect = |state: &State| {
-            if state.volumes().get(&name).is_none()
-                && let Some((holder, _)) = state.volumes().copies(&name).next()
-            {
-                return Err(Status::already_exists(format!(
-                    "node {} has a volume named {name} already; choose another name, or pin that \
-                     one with `muster volume adopt {name}`",
-                    volumes::node_name(state, holder)
-                )));
-            }
+            check_no_unpinned_copy(state, &name)?;
             chosen_node(state, &node)
         };
         if let Repetition::New(node) = self.handle.inspect(context.first(), inspect)? {
@@ -368,6 +360,20 @@ fn chosen_node(state: &State, name: &str) -> Result<Option<NodeId>, Status> {
         return Ok(None);
     }
     lookup::node_id(state, name).map(Some)
+}
+
+/// Rejects the name of a new volume if the name is not pinned and a node has data under it.
+fn check_no_unpinned_copy(state: &State, name: &str) -> Result<(), Status> {
+    if state.volumes().get(name).is_none()
+        && let Some((holder, _)) = state.volumes().copies(name).next()
+    {
+        return Err(Status::already_exists(format!(
+            "node {} has a volume named {name} already; choose another name, or pin that \
+             one with `muster volume adopt {name}`",
+            volumes::node_name(state, holder)
+        )));
+    }
+    Ok(())
 }
 
 fn check_exists(state: &State, name: &str) -> Result<(), Status> {

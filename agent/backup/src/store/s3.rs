@@ -288,15 +288,7 @@ impl Bucket {
         let mut token = None::<String>;
         loop {
             let signed = |bucket: &rusty_s3::Bucket| {
-                let mut action = bucket.list_objects_v2(Some(&self.credentials));
-                action.with_prefix(self.key(prefix));
-                if let Some(delimiter) = delimiter {
-                    action.with_delimiter(delimiter);
-                }
-                if let Some(token) = &token {
-                    action.with_continuation_token(token.clone());
-                }
-                action.sign(SIGNATURE_VALIDITY)
+                self.list_url(bucket, prefix, delimiter, token.as_deref())
             };
             let body = self.request(&Method::GET, signed, &Payload::None)?;
             let page = parse_list(&body.unwrap_or_default());
@@ -308,6 +300,25 @@ impl Bucket {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns the signed URL of one page of a listing. `token` is the continuation token of the previous page.
+    fn list_url(
+        &self,
+        bucket: &rusty_s3::Bucket,
+        prefix: &str,
+        delimiter: Option<&str>,
+        token: Option<&str>,
+    ) -> Url {
+        let mut action = bucket.list_objects_v2(Some(&self.credentials));
+        action.with_prefix(self.key(prefix));
+        if let Some(delimiter) = delimiter {
+            action.with_delimiter(delimiter);
+        }
+        if let Some(token) = token {
+            action.with_continuation_token(token.to_owned());
+        }
+        action.sign(SIGNATURE_VALIDITY)
     }
 
     fn key(&self, path: &str) -> String {

@@ -3,11 +3,15 @@
 //! Whatever the request leaves out comes from the backup settings of the volume. Unless the request asks for one
 //! volume alone, a method that captures a single moment also backs up the other volumes of its group.
 
+use std::collections::BTreeMap;
+
 use muster_core::{
     cluster::liveness::ClusterView,
-    state::{BackupDemand, BackupReason, BackupSubject, OperationSpec, State},
+    state::{BackupDemand, BackupPart, BackupReason, BackupSubject, OperationSpec, State},
     volumes,
-    volumes::operations::{backups, default_backups, groups},
+    volumes::operations::{
+        backups, backups::Policies, default_backups, default_backups::DefaultBackup, groups,
+    },
 };
 use muster_proto::v1;
 use muster_types::backup::{BackupMethod, BackupPolicy, Retention};
@@ -52,13 +56,12 @@ fn backup_spec(
         .name
         .clone();
     let policies = backups::policies(view.state);
-    let policy_of = |subject: &BackupSubject| {
-        policies
-            .get(subject)
-            .map(|(policy, _)| policy.clone())
-            .unwrap_or_default()
-    };
-    let method = chosen_method(view.state, &subject, policy_of(&subject), &request)?;
+    let method = chosen_method(
+        view.state,
+        &subject,
+        configured_policy(&policies, &subject),
+        &request,
+    )?;
     let requested_keep = request
         .keep
         .as_deref()
@@ -79,24 +82,13 @@ fn backup_spec(
         )));
     }
     let defaults = default_backups::all(view.state, view.now);
-    let part = |subject: &BackupSubject, requested_keep: Option<Retention>| {
-        let mut configured = policy_of(subject);
-        if configured.store != store {
-            configured = BackupPolicy::default();
-        }
-        let keep = requested_keep.unwrap_or_else(|| retention_on_demand(&configured));
-        let default = match subject {
-            BackupSubject::Volume(name) => defaults.get(name),
-            BackupSubject::State(_) | BackupSubject::Verification(_) => None,
-        };
-        let policy = BackupPolicy {
-            store: store.clone(),
-            method: method.clone(),
-            keep,
-            is_default: default.is_some_and(|default| default.store() == Some(&store)),
-            ..configured
-        };
-        backups::part(view, subject, policy, None, request.checks)
+    let settings = PartSettings {
+        policies: &policies,
+        defaults: &defaults,
+        store: &store,
+        method: &method,
+        requested_keep: requested_keep.as_ref(),
+        checks_all: request.checks,
     };
     let companions = match &subject {
         BackupSubject::Volume(name) if method.has_moment() && !request.is_alone => {
@@ -107,7 +99,7 @@ fn backup_spec(
     let companions = companions.into_iter().map(|name| {
         (
             name.clone(),
-            part(&BackupSubject::Volume(name), requested_keep.clone()),
+            settings.part(view, &BackupSubject::Volume(name)),
         )
     });
     let reason = BackupReason::Demand(BackupDemand {
@@ -115,12 +107,56 @@ fn backup_spec(
         accepts_size: request.accepts_size,
         service: request.service,
     });
-    let first = (&subject, part(&subject, requested_keep.clone()));
+    let first = (&subject, settings.part(view, &subject));
     let spec = backups::spec(context.operation(), first, companions.collect(), reason);
     Ok(OperationSpec {
         bytes_per_second: request.bytes_per_second,
         ..spec
     })
+}
+
+/// The settings from which each part of a requested backup gets its policy.
+struct PartSettings<'a> {
+    policies: &'a Policies,
+    defaults: &'a BTreeMap<String, DefaultBackup>,
+    store: &'a str,
+    method: &'a BackupMethod,
+    requested_keep: Option<&'a Retention>,
+    checks_all: bool,
+}
+
+impl PartSettings<'_> {
+    /// Returns the part that backs up `subject`. The subject's policy applies only if it names the chosen store.
+    fn part(&self, view: ClusterView<'_>, subject: &BackupSubject) -> BackupPart {
+        let mut configured = configured_policy(self.policies, subject);
+        if configured.store != self.store {
+            configured = BackupPolicy::default();
+        }
+        let keep = self
+            .requested_keep
+            .cloned()
+            .unwrap_or_else(|| retention_on_demand(&configured));
+        let default = match subject {
+            BackupSubject::Volume(name) => self.defaults.get(name),
+            BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+        };
+        let policy = BackupPolicy {
+            store: self.store.to_owned(),
+            method: self.method.clone(),
+            keep,
+            is_default: default.is_some_and(|default| default.store() == Some(self.store)),
+            ..configured
+        };
+        backups::part(view, subject, policy, None, self.checks_all)
+    }
+}
+
+/// Returns the policy of `subject`, or an empty policy if it has none.
+fn configured_policy(policies: &Policies, subject: &BackupSubject) -> BackupPolicy {
+    policies
+        .get(subject)
+        .map(|(policy, _)| policy.clone())
+        .unwrap_or_default()
 }
 
 /// Returns the retention for a backup whose request names none.

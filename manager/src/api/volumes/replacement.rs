@@ -79,21 +79,7 @@ impl VolumesApi {
                 Some((session.node, writer))
             })
             .collect();
-        let inspect = |state: &State| {
-            let users = volumes::users(state)
-                .remove(name.as_str())
-                .unwrap_or_default();
-            let replacement = Replacement {
-                state,
-                down: &down,
-                foreign_writers: &foreign_writers,
-                request: &request,
-                name,
-                users,
-            };
-            let node = replacement.check()?;
-            Ok((node, replacement.warnings(node)))
-        };
+        let inspect = |state: &State| check_request(state, &down, &foreign_writers, &request);
         let mut response = v1::ReplaceVolumeResponse::default();
         let mut chosen_node_id = None;
         if let Repetition::New((node, warnings)) = self.handle.inspect(context.first(), inspect)? {
@@ -127,6 +113,27 @@ impl VolumesApi {
         });
         Ok(response)
     }
+}
+
+/// Checks the request against the state. Returns the node of the next generation, if one is chosen, and the warnings.
+fn check_request(
+    state: &State,
+    down: &BTreeSet<NodeId>,
+    foreign_writers: &BTreeMap<NodeId, ForeignWriter>,
+    request: &v1::ReplaceVolumeRequest,
+) -> Result<(Option<NodeId>, Vec<String>), Status> {
+    let name = request.name.as_str();
+    let users = volumes::users(state).remove(name).unwrap_or_default();
+    let replacement = Replacement {
+        state,
+        down,
+        foreign_writers,
+        request,
+        name,
+        users,
+    };
+    let node = replacement.check()?;
+    Ok((node, replacement.warnings(node)))
 }
 
 impl Replacement<'_> {
