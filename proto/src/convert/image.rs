@@ -1,4 +1,7 @@
-//! Images of the cluster.
+//! Converts the variants of the cluster's images to and from their messages.
+//!
+//! A variant is the configuration and the layers for one platform. Both conversions keep every field and validate
+//! nothing.
 
 use muster_types::{cluster_image::ImageVariant, placement::Platform};
 

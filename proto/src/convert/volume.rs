@@ -1,4 +1,7 @@
-//! Pinned volumes between managers and agents.
+//! Converts the markers, claims and copies of pinned volumes to and from the messages of managers and agents.
+//!
+//! A claim with an unknown kind of content is read as `Marked`, the strictest kind, so a claim from a later version is
+//! safe to follow.
 
 use muster_types::{
     host_storage::HostStorage,

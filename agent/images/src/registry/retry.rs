@@ -1,4 +1,7 @@
-//! The retry policy for registries. A store has one policy for all of its requests.
+//! Defines the timeouts and the retry delay of requests to registries.
+//!
+//! An image store has one policy for all of its requests. This module holds only the values; the code that sends a
+//! request does the retrying.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Connects the agent's image store to the managers and to other nodes, with this node's certificate.
+//!
+//! A connection to a node requires the peer to have that node's identity. Each search for an image uses the current
+//! addresses of the managers.
 
 use std::io;
 

@@ -1,4 +1,7 @@
-//! Adds the volumes of an image to a service whose task has them already, so nothing is rolled out.
+//! Adds the volumes of an image to a service whose only task has them already, so nothing is rolled out.
+//!
+//! The task and the service get the same new template. Earlier specs with one replica get the mounts too, so a rollback
+//! finds the data. The command is rejected if one of the names belongs to a pinned volume.
 
 use std::{collections::BTreeMap, sync::Arc};
 

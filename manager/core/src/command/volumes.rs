@@ -1,4 +1,7 @@
-//! Commands about pinned volumes.
+//! Defines the commands that change pinned volumes and record what the nodes report about them.
+//!
+//! The commands are stored in the Raft log, so a variant that only an earlier version proposes must remain readable. A
+//! command carries the id of any volume that it creates by a user's request.
 
 use std::collections::BTreeMap;
 

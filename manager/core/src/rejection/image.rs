@@ -1,4 +1,6 @@
-//! Why a command about the cluster's images changed nothing.
+//! Defines the reasons why a command about the cluster's images is rejected.
+//!
+//! A rejected command changes nothing. Each message names the command that the user can run next.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,7 @@
-//! Whether a service, or the whole cluster, has data that is pinned to a node.
+//! Decides whether a service, or the whole cluster, has data that is pinned to a node.
+//!
+//! The checks read only specs and the replicated state. A mount counts from the moment that a spec has it, even if no
+//! task has pinned the volume yet.
 
 use muster_types::{
     host_storage::HostStorage,

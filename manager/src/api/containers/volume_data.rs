@@ -1,4 +1,7 @@
-//! Passes archives of volumes between a user and a node.
+//! Relays archives of volumes between a user and the node that the request names.
+//!
+//! The manager streams an archive and stores none of it. Each transfer counts against the manager's limit on streams
+//! until its response ends.
 
 use std::{future::ready, sync::Arc};
 

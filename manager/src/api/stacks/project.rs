@@ -1,4 +1,7 @@
 //! Finds the data of a project for `muster up`: the stack's pinned volumes, and what Docker Compose has on the nodes.
+//!
+//! The search does not change the state. A volume is reported as missing only if neither the state nor a responding
+//! node knows it. Nodes that do not respond are listed separately, because they may have the data.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
-//! Converts the plans, revisions and steps of stacks to the messages that clients receive. It only reads the state.
+//! Converts the plans, revisions and steps of stacks to the messages that clients receive.
+//!
+//! The conversions only read the state. They add details that a plan or a revision does not store, such as the time at
+//! which an image was pushed.
 
 use muster_core::{
     admission::change::{ObjectKind, Operation, PlannedChange},

@@ -1,4 +1,7 @@
-//! The settings and results of backups and verifications, as the lists of volumes, stores and operations show them.
+//! Converts the settings and results of backups and verifications for the lists of volumes, stores and operations.
+//!
+//! The conversions only read the state. A volume that has backup settings shows those settings, even if the default
+//! backups replace their missing schedule.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Checks the labels with which a service sets the backups of its volumes.
+//!
+//! A spec is rejected if its labels would lead to no backup, or conflict with the settings of another service or stack.
+//! An update is accepted if it leaves both the backup labels and their error unchanged.
 
 use muster_core::{
     rejection::OperationError,

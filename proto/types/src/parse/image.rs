@@ -1,4 +1,7 @@
-//! Names of images in the grammar of Docker's references: `registry:5000/team/app:1.0@sha256:…`.
+//! Parses names of images in the grammar of Docker's references: `registry:5000/team/app:1.0@sha256:…`.
+//!
+//! A parsed reference keeps its parts as the user wrote them: parsing adds no default registry or tag. A whole image id
+//! is rejected, because it may exist on one host only.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
-//! Reasons why a task waits for a pinned volume.
+//! Defines the reasons why a task waits for a pinned volume, and the messages that describe them.
+//!
+//! A reason holds the names of nodes instead of their ids, so it can be described without the cluster's state. If the
+//! problem lies with the volume itself, the message also names the next step.
 
 use std::fmt;
 

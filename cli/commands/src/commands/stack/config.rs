@@ -1,4 +1,7 @@
-//! `muster stack config` prints the merged Compose files. It does not contact a cluster.
+//! `muster stack config` prints the merged Compose files.
+//!
+//! The command does not contact a cluster. An invalid value is an error, but a valid setting that Muster does not
+//! support is still printed.
 
 use clap::ValueEnum;
 use muster_compose::Findings;

@@ -1,4 +1,7 @@
-//! `muster stack ps` lists the tasks of one stack. It runs `muster service ps` for all services of the stack.
+//! `muster stack ps` lists the tasks of one stack.
+//!
+//! The command runs `muster service ps` for all services of the stack. It shortens the history of each slot unless
+//! `--all`, `--filter`, `--format` or `--quiet` is given.
 
 use clap::builder::ArgPredicate;
 

@@ -1,4 +1,7 @@
-//! `muster volume create` records a pinned volume in the cluster. It creates no data on any node.
+//! `muster volume create` records a pinned volume in the cluster.
+//!
+//! The command creates no data: the node creates the directory for the first task. Without `--node`, the placement of
+//! that task decides the volume's node.
 
 use muster_proto::v1;
 use muster_types::parse;

@@ -1,4 +1,7 @@
 //! Resolves what a user writes for an image, which is a name, an id, or the beginning of an id.
+//!
+//! A name takes precedence over an id that begins with the same characters. A prefix of several ids is an error. Input
+//! that matches no image is returned unchanged, so the caller has to handle a missing image.
 
 use muster_agent::executor::images::{ImageStore, ImageSummary};
 use muster_types::{parse, show::counted};

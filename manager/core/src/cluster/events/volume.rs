@@ -1,4 +1,7 @@
 //! Derives the events of pinned volumes and of the operations on them.
+//!
+//! A volume has an update event only if its generation or its node changes. A new id under the same name counts as a
+//! removal and a creation. An operation has one event for each of its volumes.
 
 use muster_types::{
     event::{Action, Event, EventSubject, RelatedObject},

@@ -1,4 +1,7 @@
-//! The volumes that one slot needs on its node, with those of the sidecars in its network.
+//! Lists the volumes that each slot needs on its node.
+//!
+//! The first slot of a service also needs the volumes of the sidecars in its network. Volumes that can never be pinned
+//! are left out, and so are slots that have no other volume.
 
 use muster_types::{service::Service, task::Slot, volume::Pinning};
 
