@@ -19,7 +19,7 @@ fn network(name: &str, subnet: &str) -> v1::Network {
         ..NetworkSpec::new(name)
     };
     v1::Network {
-        id: id(&format!("w{name}")),
+        id: id(&format!("b{name}")),
         version: 5,
         created_at: NOW.millis() - 3_600_000,
         spec: Some((&spec).into()),
