@@ -149,8 +149,9 @@ impl Postgres {
     }
 
     pub(super) fn check_rows(&self, run: &Run) -> Result<()> {
-        let stored = sql(run, "select id from rows")?;
+        // The clients keep writing. A row that is acknowledged after the query would count as lost.
         let rows = self.rows(run);
+        let stored = sql(run, "select id from rows")?;
         let stored: BTreeSet<_> = stored.lines().collect();
         let lost = rows
             .iter()
