@@ -96,9 +96,13 @@ impl Agent {
             log_requests: Vec::new(),
             reports_sent: 0,
         };
-        match agent.receive().await? {
-            Received::Assignments(first) if first.complete => Ok(agent),
-            other => panic!("the whole set comes after Welcome: {other:?}"),
+        loop {
+            match agent.receive().await? {
+                Received::Assignments(first) if first.complete => return Ok(agent),
+                // Orders that have changed since the welcome go first.
+                Received::Orders(_) => {}
+                other => panic!("the whole set comes after Welcome: {other:?}"),
+            }
         }
     }
 
