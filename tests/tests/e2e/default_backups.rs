@@ -138,3 +138,13 @@ fn the_upgrade_announces_the_default_backups_with_their_sizes() {
     let schedule = lab.muster("volume inspect --format {{.Backup.Schedule}} own");
     assert!(schedule.contains("@monthly"), "{schedule}");
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_volume_right_after_the_first_store_gets_no_notice_of_an_upgrade() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    add_directory(&lab);
+    lab.create("app", "--mount source=db,target=/v IMAGE");
+    lab.until_shown("volume ls --quiet --filter scope=cluster", "db");
+    until_problems(&lab, &[]);
+}

@@ -168,11 +168,26 @@ impl BackupStores {
                     store.url
                 ));
             }
+            self.begin_default_backups().await?;
             self.handle
                 .propose_operation(context, OperationCommand::PutStore { store, is_update })
                 .await?;
         }
         Ok(v1::PutBackupStoreResponse { warnings })
+    }
+
+    /// Records the beginning of default backups before a store is added. A store that exists at that beginning counts
+    /// as one from before the upgrade, and the volumes wait a day for their first backup.
+    async fn begin_default_backups(&self) -> Result<(), Status> {
+        let replica = &self.handle.replica;
+        let is_due = replica
+            .read(|state| state.is_upgraded() && state.operations().default_backups.is_none());
+        if is_due {
+            let command = OperationCommand::BeginDefaultBackups.into();
+            let proposed = replica.propose(command).await;
+            proposed.map_err(|error| crate::status::unproposed(&error))?;
+        }
+        Ok(())
     }
 
     /// Builds the store that the request describes. An update keeps the values that the request leaves out.
