@@ -16,6 +16,7 @@ mod conflict;
 mod driver;
 mod limits;
 mod order;
+mod peers;
 mod plan;
 pub mod release;
 mod schedule;

@@ -2,6 +2,7 @@
 
 mod commands;
 mod includes;
+mod peers;
 mod unknowns;
 
 use muster_lab::require;

@@ -20,7 +20,7 @@ use muster_types::{
 };
 
 use super::{
-    plan,
+    peers, plan,
     schedule::Comparison,
     verdict::{StepMonitor, StepView},
 };
@@ -73,6 +73,7 @@ impl DeploymentDriver {
             active.insert(stack.deployment.id);
             let view = StepView {
                 state,
+                stack,
                 liveness: cluster.liveness,
                 down: &down,
                 elapsed,
@@ -141,7 +142,7 @@ impl DeploymentDriver {
         let steps = &stack.deployment.steps;
         let open = steps.iter().filter(|step| !step.state.is_finished());
         let stage = open.map(|step| step.action.stage()).min();
-        let has_stopped = !stack.is_rolling_back() && failed_step(stack).is_some();
+        let held_back = held_back(stack);
         for (position, step) in (0..).zip(steps) {
             if Some(step.action.stage()) != stage {
                 continue;
@@ -152,7 +153,7 @@ impl DeploymentDriver {
             let monitor = self.monitors.entry((deployment, position));
             let monitor = monitor.or_insert_with(|| StepMonitor::new(step, view.elapsed));
             let event = match &step.state {
-                StepState::Pending if has_stopped => None,
+                StepState::Pending if held_back.contains(&position) => None,
                 StepState::Pending => {
                     let waits = monitor.age(view.elapsed) < PRUNE_TIMEOUT
                         && apply::is_held_by_tasks(view.state, step);
@@ -173,6 +174,38 @@ impl DeploymentDriver {
     }
 }
 
+/// Returns whether the deployment continues after a failure, with the services that do not need the failed one. The
+/// first deployment of a project does, as Compose would. It has nothing to return to, and no clients to protect.
+fn outlasts_failures(stack: &Stack) -> bool {
+    stack.last_deployed().is_none()
+        && stack.target().is_some_and(|release| {
+            release.on_failure == OnFailure::Rollback && peers::is_project(release)
+        })
+}
+
+/// Returns the positions of the pending steps that a failure keeps from starting.
+fn held_back(stack: &Stack) -> BTreeSet<u32> {
+    let mut held_back = BTreeSet::new();
+    let Some(failed) = failed_step(stack).filter(|_| !stack.is_rolling_back()) else {
+        return held_back;
+    };
+    let holds_all = !outlasts_failures(stack) || failed.action.stage() != DeploymentStage::Services;
+    let mut unmet = BTreeSet::new();
+    for (position, step) in (0..).zip(&stack.deployment.steps) {
+        let is_held = step.state == StepState::Pending
+            && (holds_all
+                || step.action.stage() != DeploymentStage::Services
+                || step.after.iter().any(|earlier| unmet.contains(earlier)));
+        if is_held {
+            held_back.insert(position);
+        }
+        if is_held || step.state.failure().is_some() {
+            unmet.insert(position);
+        }
+    }
+    held_back
+}
+
 /// Returns whether the step has to wait for one of the steps that it is ordered after.
 fn awaits_earlier_step(state: &State, stack: &Stack, step: &DeploymentStep) -> bool {
     step.after
@@ -184,17 +217,18 @@ fn awaits_earlier_step(state: &State, stack: &Stack, step: &DeploymentStep) -> b
 /// Returns whether `next` may start although the step `earlier` has not finished.
 ///
 /// It may if it only needs the earlier service to be started, and that service runs without being ready. The service
-/// may need `next` to become ready. No task of an older version may remain, because it may still have something that
-/// `next` takes over.
+/// may need `next` to become ready. A new service of a project that restarts counts as started for other new services.
+/// No task of an older version may remain, because it may still have something that `next` takes over.
 fn may_overtake(
     state: &State,
     stack: &Stack,
     next: &DeploymentStep,
     earlier: &DeploymentStep,
 ) -> bool {
-    let wanted = stack
-        .target()
-        .and_then(|release| release.services.get(&next.name));
+    let Some(release) = stack.target() else {
+        return false;
+    };
+    let wanted = release.services.get(&next.name);
     let StepState::Running { service, .. } = earlier.state else {
         return false;
     };
@@ -206,9 +240,16 @@ fn may_overtake(
             .tasks_of_service(service.id)
             .filter(|task| task.holds_resources())
     };
+    let is_unready = || {
+        tasks().any(|task| task.status.state == TaskState::Starting && task.status.error.is_some())
+    };
+    let is_restarting = || {
+        peers::is_new(stack, &next.name)
+            && tasks().any(|task| task.restarts.failures > 0)
+            && peers::may_wait_for_peers(state, stack, release, service)
+    };
     wanted.is_some_and(|wanted| wanted.only_started.contains(&earlier.name))
-        && tasks()
-            .any(|task| task.status.state == TaskState::Starting && task.status.error.is_some())
+        && (is_unready() || is_restarting())
         && tasks().all(|task| task.template_version == service.template_version)
 }
 
@@ -223,7 +264,8 @@ fn failed_step(stack: &Stack) -> Option<&DeploymentStep> {
 }
 
 /// Returns the command that finishes the deployment, if it is due. A deployment stops at its first failure, once
-/// its jobs have exited. A rollback restores as much as it can, but removes nothing after a failure.
+/// its jobs have exited, unless it [outlasts failures](outlasts_failures). A rollback restores as much as it can, but
+/// removes nothing after a failure.
 fn finish_if_due(
     state: &State,
     down: &Down,
@@ -232,17 +274,20 @@ fn finish_if_due(
 ) -> Option<StackCommand> {
     let failed = failed_step(stack);
     let is_rollback = stack.is_rolling_back();
-    let is_awaited = |step: &DeploymentStep| match failed {
+    let goes_on = outlasts_failures(stack);
+    let held_back = held_back(stack);
+    let is_awaited = |position: u32, step: &DeploymentStep| match failed {
         None => true,
         Some(failed) if is_rollback => {
             failed.action != StepAction::VacateService
                 && step.action.stage() < DeploymentStage::PruneServices
         }
+        Some(_) if goes_on => !held_back.contains(&position),
         Some(_) => matches!(step.state, StepState::Running { service, .. }
             if state.service(service).is_some_and(|service| service.run.is_some())),
     };
-    let mut steps = stack.deployment.steps.iter();
-    if steps.any(|step| !step.state.is_finished() && is_awaited(step)) {
+    let mut steps = (0..).zip(&stack.deployment.steps);
+    if steps.any(|(position, step)| !step.state.is_finished() && is_awaited(position, step)) {
         return None;
     }
     let failure = failed.and_then(|step| step.state.failure());

@@ -19,12 +19,13 @@ use muster_types::{
 use super::{
     Conflict, PlanNote, conflict,
     order::{self, ServiceOrder},
+    peers,
 };
 use crate::{
     admission::change::{ObjectKind, Operation, PlannedChange},
     command::Schedule,
     plan::IdSource,
-    services::{progress, progress::Down},
+    services::progress::{self, Down, task::waits_to_restart},
     stacks::release,
     state::State,
 };
@@ -124,6 +125,10 @@ impl Comparison<'_> {
                     .map(|service| self.service_change(service, difference)),
             );
         }
+        if !self.is_rollback && peers::is_project(self.target) {
+            self.await_restarting_services(&mut changes);
+            self.rerun_awaited_jobs(&mut changes, &mut difference.notes);
+        }
         let mut needed = BTreeSet::new();
         for ((name, _), change) in order.services.iter().zip(&changes) {
             let service = self
@@ -168,6 +173,72 @@ impl Comparison<'_> {
             }
             if !(change.is_kept() && self.leftovers.contains(name)) {
                 difference.changes.push(change);
+            }
+        }
+    }
+
+    /// Lets an unchanged new service go on restarting if one of its peers changes. That change may be the repair that it
+    /// waits for, and a rollout would fail it at its first exit.
+    fn await_restarting_services(&self, changes: &mut [PlannedChange]) {
+        let Some(stack) = self.state.stack(self.stack) else {
+            return;
+        };
+        let has_changed_peer = changes
+            .iter()
+            .any(|change| !change.is_kept() && change.operation != Operation::Restart);
+        if !has_changed_peer {
+            return;
+        }
+        for change in changes {
+            let Some(service) = self.state.service_named(&change.name) else {
+                continue;
+            };
+            let mut tasks = self.state.tasks_of_service(service.id);
+            let is_restarting = change.operation == Operation::Restart
+                && change.before == change.after
+                && service.rollout.is_none()
+                && tasks.any(|task| !task.status.state.is_final() || waits_to_restart(task));
+            if is_restarting && peers::may_wait_for_peers(self.state, stack, self.target, service) {
+                *change =
+                    PlannedChange::new(ObjectKind::Service, &change.name, Operation::KeepUnsettled);
+            }
+        }
+    }
+
+    /// Runs a completed job again if a service changes that waits for it to complete.
+    ///
+    /// Such a job prepares what the service needs, as a migration does. Its spec does not show all of its input: a
+    /// directory of the host may have new scripts, or the database may have been restored. `changes` is in the order
+    /// of the deployment, so going backwards also finds the jobs that another job waits for.
+    fn rerun_awaited_jobs(&self, changes: &mut [PlannedChange], notes: &mut Vec<PlanNote>) {
+        let mut awaited: BTreeSet<&String> = BTreeSet::new();
+        for change in changes.iter_mut().rev() {
+            let Some(service) = self.target.services.get(&change.name) else {
+                continue;
+            };
+            if self.leftovers.contains(change.name.as_str()) {
+                continue;
+            }
+            if awaited.contains(&change.name)
+                && let Some(job) = self.state.service_named(&change.name)
+                && job.run.is_some()
+                && job.schedule().is_none()
+                && progress::summary(self.state, job, self.down).is_ready()
+            {
+                let spec = release::resolved(self.state, service, self.target, false);
+                if spec.runs.schedule().is_none() && spec.template().has_container_of(&job.template)
+                {
+                    notes.retain(
+                        |note| !matches!(note, PlanNote::JobKeepsContent(name) if *name == spec.name),
+                    );
+                    change.operation = Operation::Restart;
+                    change.before = Some(Box::new(job.spec.clone()));
+                    change.after = Some(Box::new(spec));
+                }
+            }
+            if !change.is_kept() {
+                let dependencies = service.depends_on.iter();
+                awaited.extend(dependencies.filter(|name| !service.only_started.contains(name)));
             }
         }
     }

@@ -11,12 +11,13 @@ use muster_types::{
     progress::{EarlierRollout, ServiceChange, ServiceOutcome, ServiceProgress, SlotPhase},
     rollout::{PauseReason, RolloutFailure, RolloutState, UpdateConfig},
     service::Service,
-    stack::{DeploymentStep, FailureReason, StepAction, StepFailure, StepState},
+    stack::{DeploymentStep, FailureReason, Stack, StepAction, StepFailure, StepState},
     task::Task,
     task_state::TaskState,
     time::Timestamp,
 };
 
+use super::peers::{self, PeerWait};
 use crate::{
     cluster::liveness::Liveness,
     command::StepEvent,
@@ -34,6 +35,7 @@ const RECHECK_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct StepView<'a> {
     pub(super) state: &'a State,
+    pub(super) stack: &'a Stack,
     pub(super) liveness: &'a Liveness,
     pub(super) down: &'a Down,
     pub(super) elapsed: Duration,
@@ -50,6 +52,7 @@ pub(super) struct StepMonitor {
     progressed_at: Duration,
     /// Since when no node takes the new version.
     blocked_since: Option<Duration>,
+    peer_wait: PeerWait,
     /// The tasks that had failed when the step succeeded.
     known_failures: BTreeSet<TaskId>,
     /// Judges the service again after a later failure, since this time.
@@ -65,6 +68,7 @@ impl StepMonitor {
             ready_max: 0,
             progressed_at: elapsed,
             blocked_since: None,
+            peer_wait: PeerWait::default(),
             known_failures: BTreeSet::new(),
             recheck: None,
             is_confirmed: false,
@@ -142,6 +146,11 @@ impl StepMonitor {
         };
         match outcome {
             _ if is_unconfirmed => None,
+            Some(ServiceOutcome::KeepsFailing(_))
+                if self.waits_for_peers(view, service, &progress) =>
+            {
+                None
+            }
             Some(outcome) if outcome.is_success() => {
                 self.known_failures = failed_tasks(view.state, service)
                     .map(|task| task.id)
@@ -158,6 +167,30 @@ impl StepMonitor {
                 .is_overdue(service, &progress, view.elapsed)
                 .then(|| failed(step_failure(view.state, service, &progress, None))),
         }
+    }
+
+    /// Returns whether a service that keeps failing gets further attempts. Its progress deadline still applies, from the
+    /// last progress of a peer.
+    fn waits_for_peers(
+        &mut self,
+        view: &StepView<'_>,
+        service: &Service,
+        progress: &ServiceProgress,
+    ) -> bool {
+        let StepView { state, stack, .. } = *view;
+        let may_wait = !stack.is_rolling_back()
+            && stack
+                .target()
+                .is_some_and(|release| peers::may_wait_for_peers(state, stack, release, service));
+        if !may_wait {
+            return false;
+        }
+        let wait = &mut self.peer_wait;
+        if wait.follow_peers(state, stack, service, view.elapsed) {
+            self.progressed_at = view.elapsed;
+        }
+        !wait.is_over(state, stack, service, view.elapsed)
+            && !self.is_overdue(service, progress, view.elapsed)
     }
 
     /// Judges a step that waits until the `tasks` of a removed service have stopped.

@@ -4,6 +4,7 @@ mod admission;
 mod data;
 mod harness;
 mod paths;
+mod peers;
 mod rollbacks;
 mod routes;
 mod writers;

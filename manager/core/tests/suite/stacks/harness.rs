@@ -30,7 +30,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// No deployment of these tests takes this many ticks.
 const TICKS_MAX: usize = 2_000;
 
-/// Stands for a Compose file. A service is a name, words of [`spec::set`], and `after=NAME`.
+/// Stands for a Compose file. A service is a name, words of [`spec::set`], and `after=NAME`. With
+/// `started=NAME`, the dependency only has to be started.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StackFile {
     services: Vec<String>,
@@ -79,9 +80,13 @@ pub(crate) fn service(line: &str) -> ReleaseService {
     };
     service.spec.labels = labels();
     for word in words {
-        match word.strip_prefix("after=") {
-            Some(name) => service.depends_on.push(name.to_owned()),
-            None => spec::set(&mut service.spec, word),
+        if let Some(name) = word.strip_prefix("after=") {
+            service.depends_on.push(name.to_owned());
+        } else if let Some(name) = word.strip_prefix("started=") {
+            service.depends_on.push(name.to_owned());
+            service.only_started.push(name.to_owned());
+        } else {
+            spec::set(&mut service.spec, word);
         }
     }
     service
