@@ -118,12 +118,33 @@ pub struct Findings {
     /// Of errors, warnings about data, other findings, and unset variables.
     counts: [usize; 4],
     has_errors: bool,
+    /// See [`Findings::ignore`].
+    ignored_paths: BTreeMap<String, bool>,
 }
 
 impl Findings {
     /// Names files in this directory by their relative path.
     pub fn begin_in(&mut self, dir: &Path) {
         self.dir = Some(dir.to_path_buf());
+    }
+
+    /// Drops the findings that are added from now on if the nearest of these paths at or above their key has the value
+    /// `true`.
+    pub(crate) fn ignore(&mut self, paths: BTreeMap<String, bool>) {
+        self.ignored_paths = paths;
+    }
+
+    fn is_ignored(&self, key: &str) -> bool {
+        let mut path = key;
+        loop {
+            if let Some(is_ignored) = self.ignored_paths.get(path) {
+                return *is_ignored;
+            }
+            let Some((parent, _)) = path.rsplit_once('.') else {
+                return false;
+            };
+            path = parent;
+        }
     }
 
     /// Returns the name of a file for messages.
@@ -214,6 +235,9 @@ impl Findings {
         key: &str,
         text: impl Into<String>,
     ) {
+        if self.is_ignored(key) {
+            return;
+        }
         let text = text.into();
         // An alias repeats the mistakes of its anchor.
         if self.known.contains(&(location, level, text.clone())) {

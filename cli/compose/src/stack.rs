@@ -42,6 +42,8 @@ pub struct Stack {
     pub project_mounts: Vec<ProjectMount>,
     /// Keys of the services whose tags each deployment looks up again.
     pub always_pulled: BTreeSet<String>,
+    /// The active services that are not deployed this time, by their keys. Their specs may be incomplete.
+    pub unselected: BTreeMap<String, StackService>,
 }
 
 /// A bind mount of a file or a directory that belongs to the project, and not to the nodes. The service's spec has the
@@ -152,6 +154,12 @@ impl std::fmt::Debug for ContentSource {
 }
 
 impl Stack {
+    /// Returns the service with this key, whether it is selected or not.
+    #[must_use]
+    pub fn active_service(&self, key: &str) -> Option<&StackService> {
+        self.services.get(key).or_else(|| self.unselected.get(key))
+    }
+
     /// Returns the services in waves. Each wave depends only on those before it. A cycle, which is
     /// an error of the file, goes into the last wave.
     #[must_use]

@@ -25,6 +25,37 @@ fn image(service: &StackService) -> &str {
     &service.spec.task.container.image
 }
 
+/// Returns the stack with the unselected services that build an image or an additional context of a selected one.
+fn with_builders(stack: &Stack) -> Stack {
+    let mut stack = stack.clone();
+    while let Some(key) = missing_builder(&stack) {
+        stack.services.extend(stack.unselected.remove_entry(&key));
+    }
+    stack
+}
+
+fn missing_builder(stack: &Stack) -> Option<String> {
+    let mut contexts = BTreeSet::new();
+    let mut used_images = BTreeSet::new();
+    let mut built_images = BTreeSet::new();
+    for service in stack.services.values() {
+        used_images.insert(full_tag(image(service)));
+        if let Some(build) = &service.build {
+            built_images.insert(full_tag(image(service)));
+            contexts.extend(build.context_services());
+        }
+    }
+    for (key, service) in &stack.unselected {
+        let tag = full_tag(image(service));
+        let builds_missing_image =
+            service.build.is_some() && used_images.contains(&tag) && !built_images.contains(&tag);
+        if builds_missing_image || contexts.contains(key.as_str()) {
+            return Some(key.clone());
+        }
+    }
+    None
+}
+
 /// `depends_on` orders the builds whose Dockerfiles do not show their bases. `dir` is that of the first Compose file.
 pub fn ordered(
     stack: &Stack,
@@ -32,6 +63,7 @@ pub fn ordered(
     inputs: &dyn ProjectInputs,
     findings: &mut Findings,
 ) -> Builds {
+    let stack = &with_builders(stack);
     let mut pending: Vec<PendingBuild<'_>> = Vec::new();
     let mut unbuilt: BTreeMap<String, BuildCommand> = BTreeMap::new();
     for key in stack.waves().into_iter().flatten() {

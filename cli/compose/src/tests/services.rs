@@ -206,6 +206,7 @@ fn a_small_service_has_defaults() {
             build_secrets: {},
             project_mounts: [],
             always_pulled: {},
+            unselected: {},
         }
     "#]]
     .assert_debug_eq(&stack);
@@ -682,6 +683,7 @@ fn every_key_reaches_the_spec() {
             build_secrets: {},
             project_mounts: [],
             always_pulled: {},
+            unselected: {},
         }
     "#]]
     .assert_debug_eq(&stack);
