@@ -79,6 +79,16 @@ pub enum Conflict {
         holder: String,
     },
     #[error(
+        "{claim} of service {service} is {} service {holder}, which this deployment leaves as it is; \
+         deploy that service too, or remove it with `muster service rm {holder}`",
+        .claim.verb()
+    )]
+    TakenByKept {
+        claim: Claim,
+        service: String,
+        holder: String,
+    },
+    #[error(
         "{claim} cannot move from {from} to {to} in one step, because {to} has to be changed \
          before {from}; deploy the stack without the {} first",
         .claim.noun()
@@ -124,6 +134,24 @@ pub enum Conflict {
          `muster stack history {stack}`"
     )]
     NeverDeployed { stack: String, number: u64 },
+}
+
+impl Conflict {
+    /// Returns the conflict as it applies if the files still have the `kept` services, which are never pruned.
+    pub(super) fn given_kept(self, kept: &BTreeSet<String>) -> Self {
+        match self {
+            Self::TakenByLeftover {
+                claim,
+                service,
+                holder,
+            } if kept.contains(&holder) => Self::TakenByKept {
+                claim,
+                service,
+                holder,
+            },
+            other => other,
+        }
+    }
 }
 
 struct OwnedBy<'a>(&'a Option<String>);

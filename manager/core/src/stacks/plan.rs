@@ -24,13 +24,16 @@ use super::{
     schedule::{Comparison, Difference},
 };
 use crate::{
-    admission::change::{Change, PlannedChange},
+    admission::change::{Change, Operation, PlannedChange},
     cluster::liveness::{ClusterView, Liveness},
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
     plan::IdSource,
     preview::{Simulation, pending::start_step},
     services::progress::Down,
-    stacks::release::{self, DeployRequest, rotation},
+    stacks::release::{
+        self, DeployRequest, rotation,
+        selection::{DeploySelection, with_dependencies_among},
+    },
     state::{ReleasePart, State},
     volumes::{effects, effects::DataEffect},
 };
@@ -77,13 +80,18 @@ pub fn plan_deploy(
         .map(|service| service.spec.name.as_str())
         .collect();
     let target_names = target.services.keys().map(String::as_str);
+    let selection = &request.selection;
+    let partial_target = selection
+        .is_partial
+        .then(|| with_dependencies_among(&target, &named));
     let comparison = Comparison {
         state,
         down: &down(view.liveness),
         stack,
         current: &current,
-        target: &target,
+        target: partial_target.as_ref().unwrap_or(&target),
         leftovers: target_names.filter(|name| !named.contains(name)).collect(),
+        selection,
         is_rollback: false,
     };
     let mut conflicts = conflict::of_request(state, request);
@@ -91,10 +99,13 @@ pub fn plan_deploy(
         Ok(difference) if conflicts.is_empty() => difference,
         Ok(_) => return Err(conflicts),
         Err(release_conflicts) => {
-            conflicts.extend(release_conflicts);
+            for conflict in release_conflicts {
+                conflicts.push(conflict.given_kept(&selection.kept));
+            }
             return Err(conflicts);
         }
     };
+    show_recreation(&mut difference.changes, selection);
     difference
         .notes
         .extend(leftovers_note(&comparison, request));
@@ -115,6 +126,19 @@ pub fn plan_deploy(
         on_failure: target.on_failure,
     });
     build_plan(view, &comparison, difference, source)
+}
+
+/// Gives the change of each recreated service the spec that its step leads to. It is an update, and no retry.
+fn show_recreation(changes: &mut [PlannedChange], selection: &DeploySelection) {
+    for change in changes {
+        if change.operation == Operation::Restart
+            && let Some(after) = &mut change.after
+            && selection.recreates(after)
+        {
+            after.task.force_update = after.task.force_update.wrapping_add(1);
+            change.operation = Operation::Update;
+        }
+    }
 }
 
 /// Returns what a release records about each service apart from its spec.
@@ -156,6 +180,7 @@ pub fn plan_rollback(
         current: &current,
         target: &target,
         leftovers: BTreeSet::new(),
+        selection: &DeploySelection::default(),
         is_rollback: true,
     };
     let mut difference = comparison.difference(ids)?;
@@ -323,6 +348,7 @@ fn leftovers_note(comparison: &Comparison<'_>, request: &DeployRequest) -> Optio
         .keys()
         .filter(|name| !pruned.networks.contains_key(*name));
     let names: Vec<String> = (comparison.leftovers.iter().copied())
+        .filter(|name| !request.selection.kept.contains(*name))
         .chain(files.map(|(_, name)| name))
         .chain(networks.map(String::as_str))
         .map(str::to_owned)

@@ -5,6 +5,7 @@
 //! from `resolved`, so they agree on it. The files of a release are always sorted by kind and name.
 
 pub(crate) mod rotation;
+pub mod selection;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,6 +21,7 @@ use muster_types::{
     version::{Revision, Version},
 };
 
+use self::selection::DeploySelection;
 use crate::{
     command::KnownServices,
     services::{progress, progress::Down, task_steps},
@@ -38,6 +40,7 @@ pub struct DeployRequest {
     pub external_files: Vec<(FileKind, String)>,
     pub on_failure: OnFailure,
     pub prunes: bool,
+    pub selection: DeploySelection,
 }
 
 /// Returns the stack's objects as they are. Dependencies come from its last deployment.
@@ -165,18 +168,29 @@ fn has_changed_service(
 }
 
 /// Returns the release that the request describes. Without `prunes`, it includes the objects of the
-/// stack that the request lacks.
+/// stack that the request lacks. It always includes the services that the selection keeps, and what they use.
 pub(crate) fn requested(state: &State, request: &DeployRequest, current: &Release) -> Release {
     let mut release = Release {
         on_failure: request.on_failure,
         ..Release::default()
     };
-    let mut files = request.files.clone();
-    let requested_files: BTreeSet<_> = request.files.iter().map(ReleaseFile::key).collect();
-    let used: BTreeSet<_> = request
+    let selection = &request.selection;
+    let prunes_all = request.prunes && !selection.is_partial;
+    let kept_services = selection
+        .kept
+        .iter()
+        .filter_map(|name| current.services.get(name));
+    let declared_specs: Vec<&ServiceSpec> = request
         .services
         .iter()
-        .flat_map(|service| &service.spec.task.container.files)
+        .map(|service| &service.spec)
+        .chain(kept_services.map(|service| &service.spec))
+        .collect();
+    let mut files = request.files.clone();
+    let requested_files: BTreeSet<_> = request.files.iter().map(ReleaseFile::key).collect();
+    let used: BTreeSet<_> = declared_specs
+        .iter()
+        .flat_map(|spec| &spec.task.container.files)
         .map(|mount| (mount.kind, mount.name.as_str()))
         .chain(
             request
@@ -203,37 +217,45 @@ pub(crate) fn requested(state: &State, request: &DeployRequest, current: &Releas
         let is_needed = !file.spec.labels.contains_key(SOURCE_LABEL)
             || mounted_by_leftovers.contains(&file.key());
         !requested_files.contains(&file.key())
-            && (!request.prunes && is_needed || used.contains(&file.key()))
+            && (!prunes_all && is_needed || used.contains(&file.key()))
     };
     files.extend(current.files.iter().filter(is_kept).cloned());
     files.sort_by(|left, right| left.key().cmp(&right.key()));
     release.files = files;
 
-    let used: BTreeSet<&str> = request
-        .services
+    let used: BTreeSet<&str> = declared_specs
         .iter()
-        .flat_map(|service| service.spec.task.network_names())
+        .flat_map(|spec| spec.task.network_names())
         .collect();
     let kept = current.networks.values();
-    let kept = kept.filter(|network| !request.prunes || used.contains(network.name.as_str()));
+    let kept = kept.filter(|network| !prunes_all || used.contains(network.name.as_str()));
     for network in kept.chain(&request.networks) {
         release
             .networks
             .insert(network.name.clone(), network.clone());
     }
 
-    if !request.prunes {
-        for (name, service) in &current.services {
-            let mut service = ReleaseService::clone(service);
-            service.keeps_scale = true;
-            if !service.spec.mode.is_job() {
-                service.spec = repinned(&service.spec, &release);
-            }
-            release.services.insert(name.clone(), Arc::new(service));
+    let last_deployed = state.stack(&request.stack).and_then(Stack::last_deployed);
+    for (name, service) in &current.services {
+        let is_in_files = selection.kept.contains(name);
+        if request.prunes && !is_in_files {
+            continue;
         }
+        let recorded = last_deployed.and_then(|revision| revision.release.services.get(name));
+        let mut service = ReleaseService::clone(service);
+        service.keeps_scale = !is_in_files || recorded.is_none_or(|recorded| recorded.keeps_scale);
+        if !service.spec.mode.is_job() && !selection.is_partial {
+            service.spec = repinned(&service.spec, &release);
+        }
+        release.services.insert(name.clone(), Arc::new(service));
     }
     for service in &request.services {
-        let service = with_pins(state, service, &release);
+        let mut service = with_pins(state, service, &release);
+        if selection.never_recreated.contains(&service.spec.name)
+            && let Some(present) = current.services.get(&service.spec.name)
+        {
+            service.spec.task.clone_from(&present.spec.task);
+        }
         release
             .services
             .insert(service.spec.name.clone(), Arc::new(service));

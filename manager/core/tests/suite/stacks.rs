@@ -7,6 +7,7 @@ mod paths;
 mod peers;
 mod rollbacks;
 mod routes;
+mod selection;
 mod writers;
 
 use std::time::Duration;

@@ -318,6 +318,9 @@ impl<'a> RequestCheck<'a> {
             pause_on_failure: _,
             resolve_images: _,
             unset_variables: _,
+            // They only keep services of this stack as they are.
+            partial: _,
+            kept_services: _,
         } = spec;
         // The state is locked meanwhile.
         if services.len().max(networks.len()).max(files.len()) > muster_types::stack::SERVICES_MAX {

@@ -7,7 +7,10 @@ use muster_core::{
     command::{Command, StackCommand},
     plan::IdSource,
     stacks,
-    stacks::{Conflict, DeploymentDriver, RollbackRequest, StackPlan, release::DeployRequest},
+    stacks::{
+        Conflict, DeploymentDriver, RollbackRequest, StackPlan,
+        release::{DeployRequest, selection::DeploySelection},
+    },
     state::CommandOutcome,
 };
 use muster_types::{
@@ -38,6 +41,7 @@ pub(crate) struct StackFile {
     secrets: Vec<(String, String)>,
     pub(crate) prunes: bool,
     pub(crate) on_failure: OnFailure,
+    pub(crate) selection: DeploySelection,
 }
 
 impl StackFile {
@@ -171,6 +175,7 @@ impl StackWorld {
             services: file.services.iter().map(|line| service(line)).collect(),
             on_failure: file.on_failure,
             prunes: file.prunes,
+            selection: file.selection.clone(),
             ..DeployRequest::default()
         };
         if file.services.iter().any(|line| line.contains("network=")) {
