@@ -197,7 +197,11 @@ async fn run_in(
         let attached = builtin::start(executor.as_ref(), &container, work).await;
         return follow(attached.map(exec::RunningCommand::new), messages, dismissed);
     }
-    if begin.command.is_empty() && !begin.entrypoint_args.is_empty() {
+    if begin.runs_image_command {
+        let arguments = executor.image_arguments(&container).await;
+        begin.entrypoint_args = arguments.map_err(|error| rejected(&error))?;
+    }
+    if begin.command.is_empty() && (begin.runs_image_command || !begin.entrypoint_args.is_empty()) {
         let entrypoint = executor.image_entrypoint(&container).await;
         let entrypoint = entrypoint.map_err(|error| rejected(&error))?;
         // One empty string stands for none.

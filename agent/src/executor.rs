@@ -468,6 +468,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// Returns the `CMD` of the container's image.
+    async fn image_arguments(&self, _container: &ContainerId) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Starts a command in the container for a user or another client.
     async fn attach(
         &self,

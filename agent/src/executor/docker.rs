@@ -460,6 +460,11 @@ impl Executor for Docker {
         image::entrypoint(&self.client().await?, &id.unwrap_or_default()).await
     }
 
+    async fn image_arguments(&self, container: &ContainerId) -> Result<Vec<String>> {
+        let id = self.inspected(&container.0).await?.image;
+        image::arguments(&self.client().await?, &id.unwrap_or_default()).await
+    }
+
     async fn attach(
         &self,
         container: &ContainerId,

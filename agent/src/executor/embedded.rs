@@ -434,6 +434,17 @@ impl Executor for EmbeddedExecutor {
         read.await?
     }
 
+    async fn image_arguments(&self, container: &ContainerId) -> Result<Vec<String>> {
+        let id = container.0.clone();
+        let read = self.blocking(move |inner| {
+            let definition = inner.containers.definition(&id).map_err(of_disk)?;
+            let image =
+                definition.and_then(|found| inner.images.find(found.labels.get(define::IMAGE)?));
+            Ok(image.ok_or(ExecutorError::Gone)?.config.cmd)
+        });
+        read.await?
+    }
+
     async fn attach(
         &self,
         container: &ContainerId,

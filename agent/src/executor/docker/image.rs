@@ -180,6 +180,11 @@ pub(super) async fn entrypoint(client: &Client, id: &str) -> Result<Vec<String>>
     Ok(config.entrypoint.unwrap_or_default())
 }
 
+pub(super) async fn arguments(client: &Client, id: &str) -> Result<Vec<String>> {
+    let image = client.inspect_image(id).await.map_err(failure::of_engine)?;
+    Ok(image.config.unwrap_or_default().cmd.unwrap_or_default())
+}
+
 /// Returns the image that the spec is pinned to, if this host has it.
 pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option<LocalImage>> {
     let reference = ImageReference::parse(&spec.image);

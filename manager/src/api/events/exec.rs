@@ -48,6 +48,7 @@ pub(crate) fn program(begin: &v1::exec_input::Begin) -> String {
         Some(Builtin::WriteFiles(files)) => format!("cp-to:{}", escaped(&files.path)),
         Some(Builtin::Connect(0)) => "port-forward".to_owned(),
         Some(Builtin::Connect(port)) => format!("port-forward:{port}"),
+        None if begin.runs_image_command && begin.command.is_empty() => "image-command".to_owned(),
         None => {
             let first = begin.command.first().or(begin.entrypoint_args.first());
             first.cloned().unwrap_or_default()

@@ -209,6 +209,7 @@ fn begin(described: &ExecDescription, wanted: ExecStart, input: bool) -> exec_in
         detach: false,
         privileged: described.privileged,
         entrypoint_args: Vec::new(),
+        runs_image_command: false,
         builtin: None,
     }
 }
