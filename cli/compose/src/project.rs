@@ -14,6 +14,7 @@ mod empty;
 mod environment;
 mod extends;
 mod include;
+pub mod selection;
 mod source;
 
 use std::{
@@ -26,6 +27,7 @@ use std::{
 use muster_types::parse::QuotedInput;
 
 pub use self::include::NamedInclude;
+use self::selection::{SelectedKeys, ServiceSelection};
 use crate::{
     ProjectInputs,
     canonical::FileContext,
@@ -71,6 +73,7 @@ pub struct LoadRequest {
     pub env_files: Vec<PathBuf>,
     /// Profiles in addition to those of the variable `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
+    pub selection: ServiceSelection,
     /// Name of the stack, if the command line has one.
     pub name: Option<String>,
 }
@@ -81,6 +84,7 @@ pub struct Project {
     pub root: Node,
     /// The services that `profiles` leaves out.
     pub inactive: Map,
+    pub selected: SelectedKeys,
     pub dialect: Dialect,
     /// The project's directory.
     pub origin: FileContext,
@@ -221,13 +225,28 @@ impl Project {
         empty::remove(&mut root);
         loader.included_settings.check(&root, loader.findings);
 
+        let name_in_files = root.text_of("name").map(discovery::normalized);
+        let declared_name = [chosen_name, name_in_files]
+            .into_iter()
+            .flatten()
+            .find(|name| !name.is_empty());
+        let (compose_name, named_includes) = match declared_name {
+            Some(name) => (name, Vec::new()),
+            None => (default_name, loader.included_settings.named),
+        };
+
         // The secrets of builds are collected before the inactive services leave the tree, and the mounted ones after.
         let mut build_only = crate::build::secret_keys(&root, Some("build"));
-        let profiles = active_profiles(request, &scope.variables);
+        let named_keys = request
+            .selection
+            .named_keys(&root, &compose_name, loader.findings);
+        let mut profiles = active_profiles(request, &scope.variables);
+        profiles.extend(selection::profiles_of(&root, &named_keys));
         if request.dialect == Dialect::Compose {
             check_profiles(&root, &request.profiles, loader.findings);
         }
         let inactive = remove_inactive_services(&mut root, &profiles);
+        let selected = request.selection.apply(&mut root, named_keys);
         let mounted_secrets = crate::build::secret_keys(&root, None);
         build_only.retain(|key| !mounted_secrets.contains(key));
 
@@ -242,20 +261,12 @@ impl Project {
         }
         loader.content_variables.add(&root, &scope.variables);
 
-        let name_in_files = root.text_of("name").map(discovery::normalized);
-        let declared_name = [chosen_name, name_in_files]
-            .into_iter()
-            .flatten()
-            .find(|name| !name.is_empty());
-        let (compose_name, named_includes) = match declared_name {
-            Some(name) => (name, Vec::new()),
-            None => (default_name, loader.included_settings.named),
-        };
         Self {
             compose_name,
             named_includes,
             root,
             inactive,
+            selected,
             dialect: request.dialect,
             origin,
             values: loader.content_variables,

@@ -102,6 +102,7 @@ impl Project {
         known.containers = named
             .map(|(name, key)| (name.to_owned(), key.to_owned()))
             .collect();
+        findings.ignore(self.unselected_paths());
         let networks = networks::all(&root, &mut known, findings);
         let volumes = mounts::volumes(&root, &mut known, findings);
         for kind in [FileKind::Secret, FileKind::Config] {
@@ -144,8 +145,10 @@ impl Project {
             self.follow_compose(&mut stack, findings);
         }
         backups::attach(&backups, &mut stack, findings);
-        ports::conflicts(&stack, findings);
         routes::name_authenticators(&mut stack);
+        findings.ignore(BTreeMap::new());
+        self.reduce_to_selection(&mut stack);
+        ports::conflicts(&stack, findings);
         routes::conflicts(&stack, findings);
         networks::conflicts(&stack, findings);
         stack

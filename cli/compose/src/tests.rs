@@ -10,6 +10,7 @@ mod public;
 mod restrictions;
 mod routes;
 mod schedules;
+mod selection;
 mod services;
 mod stack_wide;
 mod summary;

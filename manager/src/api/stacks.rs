@@ -7,6 +7,7 @@
 mod admission;
 mod contents;
 mod project;
+mod selection;
 pub(super) mod show;
 
 use std::{collections::BTreeSet, sync::Arc};

@@ -3,6 +3,8 @@
 //! A source is a path as the project has it, such as `./data` or `~/.config/app`. It is the same on every machine
 //! that deploys the project. The source of a volume without a name is its service and its target, such as `db:/data`.
 
+pub mod created;
+
 use std::collections::BTreeMap;
 
 use crate::{

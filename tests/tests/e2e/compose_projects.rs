@@ -3,6 +3,7 @@
 mod commands;
 mod includes;
 mod peers;
+mod select;
 mod unknowns;
 
 use muster_lab::require;
@@ -107,7 +108,6 @@ fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
         "does not fit into the 16MiB",
     );
     laptop.fails("cd shop; muster --context ci down -v", "keeps all data");
-    laptop.fails("cd shop; admin up web", "leave the names out");
     laptop.fails(
         "admin stack deploy -c shop/compose.yml shop",
         "stack shop comes from `muster up`",
@@ -132,10 +132,7 @@ fn each_up_retries_a_failed_service_and_leaves_other_profiles_alone() {
         said.contains("service shop_once has a port or a route, but no task runs"),
         "{said}"
     );
-    laptop.fails(
-        "cd shop; admin up --prune",
-        "shop_debug, which belongs to another profile",
-    );
+    in_project(&laptop, "up --prune; has debug 'ls /data' ok");
 }
 
 /// `early` has started long before it fails, and `late` becomes healthy only after that.

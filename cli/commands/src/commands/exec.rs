@@ -142,6 +142,7 @@ fn begin(args: &Args, env: Vec<String>, task: &TaskView) -> exec_input::Begin {
         task_id: task.id.clone(),
         command: args.command.clone(),
         entrypoint_args: args.entrypoint_args.clone(),
+        runs_image_command: args.command.is_empty() && args.entrypoint_args.is_empty(),
         env,
         user: args.user.clone(),
         workdir: args.workdir.clone(),

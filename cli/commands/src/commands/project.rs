@@ -14,6 +14,8 @@ pub mod down;
 mod homes;
 mod included_names;
 mod mounts;
+mod one_off;
+mod selection;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -21,7 +23,9 @@ pub mod up;
 
 use std::path::{Path, PathBuf};
 
-use muster_compose::{Dialect, Findings, LoadRequest, Project};
+use muster_compose::{
+    Dialect, Findings, LoadRequest, Project, project::selection::ServiceSelection,
+};
 use muster_proto::v1::{self, find_project_response::PinnedVolume};
 use muster_types::{project::SOURCE_LABEL, service::ServiceSpec};
 
@@ -54,6 +58,16 @@ impl ProjectFlags {
         environment: &dyn CommandEnvironment,
         findings: &mut Findings,
     ) -> Result<Project, Error> {
+        self.load_selected(ServiceSelection::default(), environment, findings)
+    }
+
+    /// Like [`Self::load`], for a part of the project.
+    fn load_selected(
+        &self,
+        selection: ServiceSelection,
+        environment: &dyn CommandEnvironment,
+        findings: &mut Findings,
+    ) -> Result<Project, Error> {
         if let Some(name) = &self.project_name {
             check_name(name)?;
         }
@@ -61,6 +75,7 @@ impl ProjectFlags {
             dialect: Dialect::Compose,
             files: self.file.clone(),
             env_files: self.env_file.clone(),
+            selection,
             profiles: self.profile.clone(),
             name: self.project_name.clone(),
         };

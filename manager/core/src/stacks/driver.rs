@@ -347,6 +347,7 @@ fn rollback_schedule(
         current: &release::current(state, &stack.name),
         target: &release::undoing(state, stack)?,
         leftovers: BTreeSet::new(),
+        selection: &release::selection::DeploySelection::default(),
         is_rollback: true,
     };
     match comparison.difference(ids) {

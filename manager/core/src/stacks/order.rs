@@ -142,17 +142,19 @@ impl Handover<'_> {
 
 /// Orders the services of the release, and finds the conflicts between their claims and those of existing services.
 ///
-/// `leftovers` are the services that stay in the release only because the request does not prune.
+/// `leftovers` are the services that stay in the release only because the request does not prune, or because
+/// they are `kept`: the files have them, and the request leaves them as they are.
 pub(super) fn order<'a>(
     state: &'a State,
     stack: &str,
     release: &'a Release,
     leftovers: &BTreeSet<&str>,
+    kept: &BTreeSet<String>,
     is_rollback: bool,
 ) -> ServiceOrder<'a> {
     let mut order = ServiceOrder::default();
     let handovers = handovers(state, stack, release, leftovers, &mut order);
-    check_former_writers(state, stack, release, leftovers, &mut order);
+    check_former_writers(state, stack, release, leftovers, kept, &mut order);
     let edges = |with_dependencies: bool, with_host_ports: bool| {
         order_edges(release, &handovers, with_dependencies, with_host_ports)
     };
@@ -315,6 +317,7 @@ fn check_former_writers<'a>(
     stack: &str,
     release: &'a Release,
     leftovers: &BTreeSet<&str>,
+    kept: &BTreeSet<String>,
     order: &mut ServiceOrder<'a>,
 ) {
     let is_in_files = |name: &str| release.services.contains_key(name) && !leftovers.contains(name);
@@ -322,6 +325,7 @@ fn check_former_writers<'a>(
         .services()
         .map(|service| &service.spec)
         .filter(|spec| owner(&spec.labels) == Some(stack) && !is_in_files(&spec.name))
+        .filter(|spec| !kept.contains(&spec.name))
         .filter_map(|spec| Writer::of(state, spec))
         .collect();
     if former.is_empty() {

@@ -48,6 +48,7 @@ pub(super) struct Comparison<'a> {
     pub(super) target: &'a Release,
     /// Services that stay only because the request does not prune.
     pub(super) leftovers: BTreeSet<&'a str>,
+    pub(super) selection: &'a release::selection::DeploySelection,
     pub(super) is_rollback: bool,
 }
 
@@ -59,6 +60,7 @@ impl Comparison<'_> {
             self.stack,
             self.target,
             &self.leftovers,
+            &self.selection.kept,
             self.is_rollback,
         );
         conflicts.append(&mut order.conflicts);
@@ -288,6 +290,7 @@ impl Comparison<'_> {
             Some(existing) if is_skipped && existing.spec == spec => Operation::Keep,
             _ if is_skipped => Operation::Restore,
             None => Operation::Create,
+            Some(_) if self.selection.recreates(&spec) => Operation::Restart,
             Some(existing) => self.operation_on_existing(existing, &spec, &mut difference.notes),
         };
         if is_skipped && !service.is_unfinished {

@@ -114,9 +114,10 @@ impl StacksApi {
                 OnFailure::Rollback
             },
             prunes: spec.prune,
+            selection: super::selection::read(&spec),
             ..DeployRequest::default()
         };
-        let services = read_services(stack, spec.services)?;
+        let services = read_services(stack, spec.services, &request.selection.kept)?;
         self.handle
             .replica
             .read(|state| check_command(state, stack, &services))?;
@@ -129,9 +130,11 @@ impl StacksApi {
             validate::network_spec(&network).map_err(|error| status::malformed(&error))?;
             request.networks.push(network);
         }
-        let is_project = services
-            .iter()
-            .any(|(service, _)| service.spec.is_of_project());
+        // A part of a project may have only jobs, which do not show where they come from.
+        let is_project = request.selection.is_partial
+            || services
+                .iter()
+                .any(|(service, _)| service.spec.is_of_project());
         for file in spec.files {
             if let (Some(file_spec), Some(content)) = (&file.spec, &file.content) {
                 routes::check_content(
@@ -352,6 +355,7 @@ struct ServiceOptions {
 fn read_services(
     stack: &str,
     services: Vec<v1::StackService>,
+    kept: &BTreeSet<String>,
 ) -> Result<Vec<(ReleaseService, ServiceOptions)>, Status> {
     if services.len() > SERVICES_MAX {
         let count = services.len();
@@ -397,7 +401,7 @@ fn read_services(
         if let Some(missing) = service
             .depends_on
             .iter()
-            .find(|dependency| !names.contains(dependency.as_str()))
+            .find(|dependency| !names.contains(dependency.as_str()) && !kept.contains(*dependency))
         {
             return Err(invalid(&format!(
                 "service {} depends on {}, which the stack lacks; add it, or remove the dependency",

@@ -54,6 +54,7 @@ impl StacksApi {
         let responses = self.handle.query_nodes(&Request::FindProject(query)).await;
         let mut findings = v1::FindProjectResponse {
             volumes: self.handle.replica.read(|state| pinned(state, &stack)),
+            knows_selection: true,
             ..v1::FindProjectResponse::default()
         };
         for (name, response) in responses {

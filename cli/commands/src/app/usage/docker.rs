@@ -205,6 +205,8 @@ pub(super) const FLAGS: &[(&[&str], Flags)] = &[
         ],
     ),
     (&["stack ps"], &[("no-resolve", NOT_YET)]),
+    (&["up"], COMPOSE_UP),
+    (&["run"], COMPOSE_RUN),
     (&["stack rm"], &[("detach", NOT_YET)]),
     (
         &["stack config"],
@@ -253,6 +255,69 @@ pub(super) const FLAGS: &[(&[&str], Flags)] = &[
             ("rotate", Command("ca rotate")),
         ],
     ),
+];
+
+const NO_LOGS: Equivalent = Missing(
+    "`muster up` follows no logs and returns once the services run; leave it out, and run `muster logs -f` afterwards",
+);
+const NO_EXIT_CODE: Equivalent = Missing(
+    "`muster up` returns once the services run; `muster run SERVICE` waits for a command and returns its exit code",
+);
+const RENEWED_VOLUMES: Equivalent = Missing(
+    "`muster up` deletes no data; remove the service, and then its volumes with `muster volume rm`",
+);
+const NO_WATCH: Equivalent =
+    Missing("run `muster up` again after a change; it sends the files that differ");
+const NO_PROMPT: Equivalent =
+    Missing("a change that needs consent names the flag that gives it; leave this one out");
+const BUILD_OUTPUT: Equivalent =
+    Missing("the builder writes to the standard error; leave it out, or redirect that");
+const OF_SERVICE: Equivalent = Missing(
+    "a run has the settings of its service; define a service with this one in the Compose file, such as in a profile",
+);
+const NO_TRAFFIC: Equivalent =
+    Missing("a run gets no traffic; leave it out, and reach its task with `muster port-forward`");
+
+/// Flags of `docker compose up`.
+const COMPOSE_UP: Flags = &[
+    ("abort-on-container-exit", NO_EXIT_CODE),
+    ("abort-on-container-failure", NO_EXIT_CODE),
+    ("attach", NO_LOGS),
+    ("attach-dependencies", NO_LOGS),
+    ("exit-code-from", NO_EXIT_CODE),
+    ("menu", NO_LOGS),
+    ("no-attach", NO_LOGS),
+    ("no-color", NO_LOGS),
+    ("no-log-prefix", NO_LOGS),
+    ("quiet-build", BUILD_OUTPUT),
+    ("renew-anon-volumes", RENEWED_VOLUMES),
+    ("t", GRACE_PERIOD),
+    ("timeout", GRACE_PERIOD),
+    ("timestamps", NO_LOGS),
+    ("V", RENEWED_VOLUMES),
+    ("w", NO_WATCH),
+    ("watch", NO_WATCH),
+    ("y", NO_PROMPT),
+    ("yes", NO_PROMPT),
+];
+
+/// Flags of `docker compose run`.
+const COMPOSE_RUN: Flags = &[
+    ("cap-add", OF_SERVICE),
+    ("cap-drop", OF_SERVICE),
+    ("l", OF_SERVICE),
+    ("label", OF_SERVICE),
+    (
+        "name",
+        Missing("muster names each run, and --detach prints that name; leave it out"),
+    ),
+    ("P", NO_TRAFFIC),
+    ("publish", NO_TRAFFIC),
+    ("quiet-build", BUILD_OUTPUT),
+    ("service-ports", NO_TRAFFIC),
+    ("use-aliases", NO_TRAFFIC),
+    ("v", OF_SERVICE),
+    ("volume", OF_SERVICE),
 ];
 
 /// Flags of `docker network create`.

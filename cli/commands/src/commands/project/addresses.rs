@@ -37,6 +37,7 @@ pub(super) async fn print(
 ) -> Result<(), Error> {
     let mut services = objects::services(daemon).await?;
     services.retain(|service| owner(&service.spec.labels) == Some(stack));
+    services.retain(|service| !service.spec.is_stopped());
     services.sort_by(|left, right| left.spec.name.cmp(&right.spec.name));
     let task_requests = stream::iter(&services).map(|service| {
         daemon.tasks(v1::ListTasksRequest {

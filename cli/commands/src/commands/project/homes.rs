@@ -313,7 +313,7 @@ impl HomeFinder<'_> {
             if mount.read_only || !mount.path.starts_with(root) {
                 continue;
             }
-            let Some(service) = self.stack.services.get(&mount.service) else {
+            let Some(service) = self.stack.active_service(&mount.service) else {
                 continue;
             };
             let scope = service

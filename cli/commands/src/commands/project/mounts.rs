@@ -73,7 +73,7 @@ pub(super) fn place(
         archives: Archives::new(&stack.name),
         archive_parts: BTreeMap::new(),
     };
-    // The other mounts belong to services of inactive profiles.
+    // The other mounts belong to unselected services and to those of inactive profiles.
     let active_mounts: Vec<_> = original
         .project_mounts
         .iter()
@@ -601,7 +601,7 @@ fn covered_in_all_mounts<'a>(stack: &'a Stack, path: &Path) -> BTreeSet<&'a Path
         .iter()
         .filter(|mount| mount.path == path)
     {
-        let Some(service) = stack.services.get(&mount.service) else {
+        let Some(service) = stack.active_service(&mount.service) else {
             continue;
         };
         let spec_mounts = service.spec.task.container.mounts.iter();

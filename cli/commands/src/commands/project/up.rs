@@ -4,14 +4,18 @@
 //! [`StackDeployment`]. Before it changes anything, it collects *obstacles*: reasons not to deploy yet, such as a
 //! service that could start without its data. Any obstacle fails the command, but a dry run prints its plan first.
 
-use std::{os::unix::fs::MetadataExt, path::Path};
+use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use clap::ValueEnum;
 use muster_compose::{Findings, Project, Stack, build, stack::service_name};
 use muster_proto::v1;
 use muster_types::{mount::Mount, stack::owner};
 
-use super::{ClusterView, ProjectFlags, addresses, included_names, mounts, takeover};
+use super::{
+    ClusterView, ProjectFlags, addresses, included_names, mounts, one_off,
+    selection::{Purpose, SelectionFlags, ServiceChoices},
+    takeover,
+};
 use crate::{
     commands::{
         registry::auth_flag::AuthFlag,
@@ -34,7 +38,10 @@ pub enum PullPolicy {
     Always,
     /// tags that are new in the file
     #[default]
+    #[value(alias = "policy")]
     Missing,
+    /// none; each image must be in the cluster or on this machine
+    Never,
 }
 
 /// Deploy the Compose project of this directory, or change it
@@ -42,10 +49,14 @@ pub enum PullPolicy {
 /// The files mean what they mean to `docker compose up`. Images with build: are built, and the files that the project
 /// mounts travel with the stack. The command waits until the services run, and prints their addresses. If a service
 /// fails to start, the stack returns to its last working revision.
-#[derive(clap::Args, Clone, Debug)]
+///
+/// With names, only those services and their dependencies are deployed, and all others stay as they are. A stopped
+/// service starts if it is named, or if no service is.
+#[derive(clap::Args, Clone, Debug, Default)]
 #[command(after_help = "Examples:
   muster up
   muster up --dry-run
+  muster up --no-deps --force-recreate web
   muster up -f compose.yml -f production.yml -p shop")]
 #[expect(clippy::struct_excessive_bools, reason = "flags")]
 pub struct Args {
@@ -66,6 +77,9 @@ pub struct Args {
     /// Start even if data of Docker Compose on these nodes cannot be found or used; the rest is still taken over
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub assume_empty: Vec<String>,
+    /// Fail if the services do not run after this number of seconds; the deployment continues
+    #[arg(long, value_name = "N", value_parser = crate::flags::whole(0..=u32::MAX))]
+    pub wait_timeout: Option<u32>,
     /// Show only warnings and errors
     #[arg(short, long)]
     pub quiet: bool,
@@ -80,25 +94,42 @@ pub struct Args {
     /// Build images, which is the default
     #[arg(long, hide = true)]
     pub build: bool,
-    /// This command deploys all services
-    #[arg(hide = true)]
-    pub services: Vec<String>,
+    /// Show no progress of pulls, which is the default
+    #[arg(long, hide = true)]
+    pub quiet_pull: bool,
+    #[command(flatten)]
+    pub selection: SelectionFlags,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     crate::flags::apart(("--no-build", args.no_build), &[("--build", args.build)])?;
-    if !args.services.is_empty() {
-        return Err(Error::Usage(
-            "`muster up` deploys the whole project, and unchanged services keep running; leave the names out, or \
-             choose services with --profile".to_owned(),
-        ));
-    }
+    args.selection.check()?;
+    let selection = args.selection.selection();
     let mut findings = Findings::default();
+    let mut project = args
+        .project
+        .load_selected(selection, context.environment, &mut findings)?;
+    if !findings.has_errors() {
+        args.selection.apply_scale(&mut project)?;
+    }
+    deploy(args, Purpose::Up, project, findings, context).await
+}
+
+/// Deploys a loaded project. `findings` are those of its loading.
+pub(super) async fn deploy(
+    args: Args,
+    purpose: Purpose,
+    project: Project,
+    mut findings: Findings,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let inputs = ComposeEnvironment(context.environment);
-    let project = args.project.load(context.environment, &mut findings)?;
     let mut stack = project.stack(&project.compose_name, &mut findings);
     deployed::read_files(&mut stack, &mut findings, context).await;
-    let builds = if args.no_build {
+    if args.pull == PullPolicy::Never {
+        forbid_pulls(&mut stack);
+    }
+    let mut builds = if args.no_build {
         build::Builds::new()
     } else {
         build::ordered(&stack, &project.origin.dir, &inputs, &mut findings)
@@ -109,6 +140,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     check_context(&stack, context)?;
     let daemon = context.connect().await?;
     let cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
+    let selected_count = stack.services.len();
+    let choices = ServiceChoices::decide(&args.selection, purpose, &project, &mut stack, &cluster);
+    if !builds.is_empty() && stack.services.len() < selected_count {
+        builds = build::ordered(&stack, &project.origin.dir, &inputs, &mut findings);
+    }
+    if matches!(purpose, Purpose::Run { rebuilds: false }) {
+        one_off::drop_builds_in_use(&mut builds, &stack, &cluster);
+    }
     let has_chosen_name = args.project.project_name.is_some();
     let (mut obstacles, warnings) = takeover::check(&stack, &cluster, has_chosen_name);
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
@@ -117,9 +156,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if obstacles.is_empty() {
         obstacles.extend(deployed::missing_external_volumes(&stack, &cluster.project));
     }
-    if args.remove_orphans {
-        obstacles.extend(inactive_service_obstacle(&project, &cluster));
-    }
+    obstacles.extend_from_slice(&choices.obstacles);
+    // Even a dry run would show a wrong plan.
+    let prunes_beside_profile = args.remove_orphans && has_inactive_service(&project, &cluster);
+    fail_on_obstacles(
+        choices
+            .leader_obstacle(prunes_beside_profile, &cluster)
+            .as_slice(),
+    )?;
     // A dry run shows its plan first.
     if !args.dry_run {
         fail_on_obstacles(&obstacles)?;
@@ -138,9 +182,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             let _ = std::fs::create_dir_all(directory);
         }
     }
-    let deployment = StackDeployment {
+    let part = choices.finish(&project, &mut stack, &cluster);
+    let wait_seconds = args.wait_timeout.filter(|seconds| *seconds > 0);
+    let mut deployment = StackDeployment {
         stack,
         builds,
+        part,
+        wait_timeout: wait_seconds.map(|seconds| Duration::from_secs(seconds.into())),
         flags: DeploymentFlags {
             dry_run: args.dry_run,
             detach: false,
@@ -149,12 +197,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         prunes: args.remove_orphans,
         resolve_image: match args.pull {
             PullPolicy::Always => ResolveImage::Always,
-            PullPolicy::Missing => ResolveImage::Changed,
+            PullPolicy::Missing | PullPolicy::Never => ResolveImage::Changed,
         },
         auth: args.auth,
         notes: placed.notes,
         unset_variables: deployed::unset_variables(&findings),
     };
+    deployment.notes.extend(choices.notes);
+    if purpose != Purpose::Up {
+        one_off::adapt(&mut deployment, &project, &cluster, &daemon, context).await?;
+        return deployment.run(&daemon, context).await;
+    }
     if let Err(error) = deployment.run(&daemon, context).await {
         // Only a dry run gets here with obstacles, and they may explain its error.
         context.out.warn(&obstacles);
@@ -176,18 +229,21 @@ fn fail_on_obstacles(obstacles: &[String]) -> Result<(), Error> {
     )))
 }
 
-/// Returns an obstacle if `--remove-orphans` would remove a deployed service of an inactive profile. Docker Compose
-/// does not count any service of the files as an orphan.
-fn inactive_service_obstacle(project: &Project, cluster: &ClusterView) -> Option<String> {
+/// Treats each service as if it had `pull_policy: never`.
+fn forbid_pulls(stack: &mut Stack) {
+    stack.always_pulled.clear();
+    for service in stack.services.values_mut() {
+        service.never_pulls = true;
+    }
+}
+
+/// Returns whether a service of an inactive profile is deployed.
+fn has_inactive_service(project: &Project, cluster: &ClusterView) -> bool {
     let mut inactive_names = project
         .inactive
         .keys()
         .map(|key| service_name(&project.compose_name, key));
-    let name = inactive_names.find(|name| cluster.service(name).is_some())?;
-    Some(format!(
-        "--remove-orphans would remove {name}, which belongs to another profile; add that profile with --profile, \
-         or first run `muster service rm {name}`"
-    ))
+    inactive_names.any(|name| cluster.service(&name).is_some())
 }
 
 /// Queries what the cluster has of the project in the directory `dir`.

@@ -1,6 +1,6 @@
 //! `muster service run`: creates a job whose task only waits, runs the command in it, and removes the job.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, path::PathBuf, time::Duration};
 
 use muster_proto::v1;
 use muster_types::{
@@ -32,35 +32,39 @@ pub struct Args {
     ///
     /// The job does not depend on this client. It stays, with its logs, until `muster service rm`.
     #[arg(short, long)]
-    detach: bool,
+    pub detach: bool,
 
     /// Pass the command to the entrypoint of the service or its image
     #[arg(long)]
-    with_entrypoint: bool,
+    pub with_entrypoint: bool,
 
     /// Pass the standard input to the command
     #[arg(short, long)]
-    interactive: bool,
+    pub interactive: bool,
 
     /// Give the command a terminal
     #[arg(short, long)]
-    tty: bool,
+    pub tty: bool,
 
     /// Set an environment variable
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse::env)]
-    env: Vec<EnvEntry>,
+    pub env: Vec<EnvEntry>,
+
+    /// Read environment variables from a file
+    #[arg(long, value_name = "PATH")]
+    pub env_file: Vec<PathBuf>,
 
     /// Run as this user
     #[arg(short, long, value_name = "USER[:GROUP]")]
-    user: Option<String>,
+    pub user: Option<String>,
 
     /// Run in this directory
     #[arg(short, long, value_name = "PATH")]
-    workdir: Option<String>,
+    pub workdir: Option<String>,
 
     /// Name or id of the service
     #[arg(value_name = "SERVICE")]
-    service: String,
+    pub service: String,
 
     /// The executable and its arguments
     #[arg(
@@ -69,7 +73,7 @@ pub struct Args {
         allow_hyphen_values = true,
         value_name = "COMMAND"
     )]
-    command: Vec<String>,
+    pub command: Vec<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -84,6 +88,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         interactive,
         tty,
         env,
+        env_file,
         user,
         workdir,
         service,
@@ -124,7 +129,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 entrypoint_args,
                 of: id.clone(),
                 detach: false,
-                env_file: Vec::new(),
+                env_file,
                 privileged: false,
             },
             context,
@@ -146,7 +151,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 async fn detach(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let (env, warnings) = crate::spec::env::collect(&[], &args.env, context.environment)?;
+    let (env, warnings) =
+        crate::spec::env::collect(&args.env_file, &args.env, context.environment)?;
     context.out.warn(&warnings);
     let request = v1::JobRequest {
         service: args.service,

@@ -213,6 +213,7 @@ pub(super) async fn provide_unbuilt_images(
             // This machine's copy of a build-only image is not pushed. It may be older than the cluster's image, which
             // another machine may have built.
             Some(build) if build.is_required => build_only_images.push(image.clone()),
+            _ if is_built_by_unselected(stack, image) => build_only_images.push(image.clone()),
             Some(_) | None => plain_images.push(image.as_str()),
         }
     }
@@ -226,6 +227,17 @@ pub(super) async fn provide_unbuilt_images(
     let never_pulled_images = never_pulled_images.into_iter().map(str::to_owned).collect();
     share::require(never_pulled_images, daemon, context).await?;
     share::local_images(pullable_images, daemon, context).await
+}
+
+/// Returns whether only the build of a service that is not deployed this time can provide the image.
+fn is_built_by_unselected(stack: &Stack, image: &str) -> bool {
+    stack.unselected.values().any(|service| {
+        service.spec.task.container.image == image
+            && service
+                .build
+                .as_ref()
+                .is_some_and(|build| build.is_required)
+    })
 }
 
 /// Fails if the cluster lacks one of the images, and says how to build it.

@@ -4,7 +4,10 @@
 //! No image is pushed before the files have been checked, and before the request is known to fit its size limit. A dry
 //! run builds the images but pushes none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use clap::ValueEnum;
 use muster_archive::LocalImage;
@@ -13,7 +16,9 @@ use muster_compose::{
     build::Builds,
     stack::{ContentSource, DependencyCondition, StackFile, StackNetwork, StackService},
 };
-use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
+use muster_proto::v1::{
+    self, deploy_stack_request::Target, stack_service::Recreate, stack_spec::ResolveImages,
+};
 use muster_types::{
     name::is_valid_name, parse::QuotedInput, project, show, stack::REQUEST_BYTES_MAX,
 };
@@ -28,7 +33,7 @@ use super::{
 use crate::connect::context_file::ContextFile;
 use crate::{
     commands::registry::auth_flag::{AuthFlag, DeployCredentials},
-    connect::Daemon,
+    connect::{Daemon, retry},
     context::Context,
     error::Error,
 };
@@ -107,7 +112,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let deployment = StackDeployment {
         stack,
         builds,
+        part: DeployedPart::default(),
         flags: args.flags,
+        wait_timeout: None,
         prunes: args.prune,
         resolve_image: args.resolve_image,
         auth: args.auth,
@@ -131,12 +138,26 @@ fn unbuilt_images(stack: &Stack) -> Vec<String> {
     warnings
 }
 
+/// Which part of the files a deployment is about. The default is all of them.
+#[derive(Debug, Default)]
+pub(in crate::commands) struct DeployedPart {
+    /// The stack's other services stay exactly as they are, even if a secret that they mount gets new content.
+    pub is_partial: bool,
+    /// Full names of the services that the files have, and that are not deployed this time.
+    pub kept: BTreeSet<String>,
+    /// By the keys of the services. The others get new tasks if they have changed.
+    pub recreation: BTreeMap<String, Recreate>,
+}
+
 /// A stack that was read from its files, and how to deploy it.
 #[derive(Debug)]
 pub(in crate::commands) struct StackDeployment {
     pub stack: Stack,
     pub builds: Builds,
+    pub part: DeployedPart,
     pub flags: DeploymentFlags,
+    /// Time after which the command stops waiting for the deployment, and fails.
+    pub wait_timeout: Option<Duration>,
     /// The objects of the deployed stack that the files do not have are removed.
     pub prunes: bool,
     pub resolve_image: ResolveImage,
@@ -148,11 +169,26 @@ pub(in crate::commands) struct StackDeployment {
 }
 
 impl StackDeployment {
-    pub(in crate::commands) async fn run(
-        self,
+    /// Returns the plan of the deployment, and changes nothing in the cluster.
+    pub(in crate::commands) async fn plan(
+        &self,
         daemon: &Daemon,
         context: &mut Context<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<v1::StackPlan, Error> {
+        let request = self.request(true, daemon, context).await?;
+        let send = async || {
+            let response = daemon.stacks().plan_stack(request.clone()).await;
+            Ok(response?.into_inner())
+        };
+        retry::when_overtaken(send).await
+    }
+
+    async fn request(
+        &self,
+        is_dry_run: bool,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<v1::DeployStackRequest, Error> {
         daemon.check_leader_version().await?;
         let stack = &self.stack;
         let builds = &self.builds;
@@ -160,7 +196,7 @@ impl StackDeployment {
         let images = specs.map(|spec| spec.task.container.image.as_str());
         let credentials = self.auth.credentials(images, daemon, context).await?;
         // A dry run pushes nothing, so its request has to describe the images that a real run would push.
-        let unpushed_images = if self.flags.dry_run {
+        let unpushed_images = if is_dry_run {
             super::build::build(builds, daemon, context).await?
         } else {
             BTreeMap::new()
@@ -168,7 +204,7 @@ impl StackDeployment {
         let request = v1::DeployStackRequest {
             stack: stack.name.clone(),
             target: Some(Target::Spec(stack_spec(
-                &self,
+                self,
                 &credentials,
                 &unpushed_images,
             ))),
@@ -182,6 +218,17 @@ impl StackDeployment {
                  large ones separately, and mark them as external"
             )));
         }
+        Ok(request)
+    }
+
+    pub(in crate::commands) async fn run(
+        self,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let request = self.request(self.flags.dry_run, daemon, context).await?;
+        let stack = &self.stack;
+        let builds = &self.builds;
         if !self.flags.dry_run {
             super::build::build_and_push(builds, daemon, context).await?;
             super::build::provide_unbuilt_images(stack, builds, daemon, context).await?;
@@ -193,7 +240,19 @@ impl StackDeployment {
             flags: self.flags,
             notes,
         };
-        deployment.run(daemon, context).await
+        let Some(limit) = self.wait_timeout else {
+            return deployment.run(daemon, context).await;
+        };
+        let outcome = tokio::time::timeout(limit, deployment.run(daemon, context)).await;
+        outcome.unwrap_or_else(|_elapsed| {
+            context.out.leave_live(&[]);
+            let name = &stack.name;
+            Err(Error::Failed(format!(
+                "stack {name} is not ready after {}s; the managers complete a deployment that they have begun, and \
+                 `muster stack history {name}` shows its outcome",
+                limit.as_secs()
+            )))
+        })
     }
 }
 
@@ -207,7 +266,7 @@ fn stack_spec(
     let services = stack
         .services
         .iter()
-        .map(|(key, service)| wire_service(stack, key, service, credentials, unpushed_images));
+        .map(|(key, service)| wire_service(deployment, key, service, credentials, unpushed_images));
     let networks = stack.networks.values().filter_map(|network| match network {
         StackNetwork::Own(spec) => Some((&**spec).into()),
         StackNetwork::External(_) => None,
@@ -225,23 +284,27 @@ fn stack_spec(
         pause_on_failure: stack.pauses_on_failure,
         resolve_images: resolve_images.into(),
         unset_variables: deployment.unset_variables.iter().cloned().collect(),
+        partial: deployment.part.is_partial,
+        kept_services: deployment.part.kept.iter().cloned().collect(),
     }
 }
 
 /// Converts the service that has `key` in the Compose files.
 fn wire_service(
-    stack: &Stack,
+    deployment: &StackDeployment,
     key: &str,
     service: &StackService,
     credentials: &DeployCredentials,
     unpushed_images: &BTreeMap<String, LocalImage>,
 ) -> v1::StackService {
+    let stack = &deployment.stack;
+    let recreate = deployment.part.recreation.get(key).copied();
     let container = &service.spec.task.container;
     let network_owner = container.options.network_of.as_ref();
     let mut depends_on = Vec::new();
     let mut only_started = Vec::new();
     for dependency in &service.depends_on {
-        let Some(required_service) = stack.services.get(&dependency.service) else {
+        let Some(required_service) = stack.active_service(&dependency.service) else {
             continue;
         };
         let name = &required_service.spec.name;
@@ -267,6 +330,7 @@ fn wire_service(
         lacks_failure_action: service.unset.failure_action,
         lacks_order: service.unset.order,
         lacks_rollback_order: service.unset.rollback_order,
+        recreate: recreate.unwrap_or(Recreate::IfChanged).into(),
         login: credentials.of_image(&container.image),
     }
 }

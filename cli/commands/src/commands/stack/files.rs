@@ -63,6 +63,7 @@ impl FileFlags {
             env_files: self.env_file.clone(),
             profiles: self.profile.clone(),
             name: name.map(str::to_owned),
+            ..LoadRequest::default()
         };
         Project::load(&request, &ComposeEnvironment(environment), findings)
     }
