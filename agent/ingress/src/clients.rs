@@ -1,8 +1,11 @@
 //! Connects to tasks of this node from the client's address so that applications see their
 //! clients.
 //!
-//! This needs rights and nftables rules that a host may not have. A connection whose client's address
+//! This needs rights and nftables rules that a host may not have. A connection whose client's IPv4 address
 //! cannot be used comes from this host's own address instead, and works all the same.
+//!
+//! That address is in the task's subnet, which many programs trust. Tasks have no IPv6, so it would stand for every
+//! IPv6 client of the internet. Such a client gets a *substitute* address instead, or no connection at all.
 
 use std::{
     collections::BTreeMap,
@@ -43,6 +46,11 @@ const RELY: Duration = Duration::from_secs(30);
 /// Time for which a task that did not respond to a client's address is connected to from the host's
 /// own. Without it, each connection would wait.
 const AVOID: Duration = Duration::from_secs(30);
+
+/// First address of the substitutes for IPv6 clients, which fill 240.0.0.0/5. The range is reserved, so no client and
+/// no network has such an address, and it is outside of the private ranges.
+const FIRST_SUBSTITUTE: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
+const SUBSTITUTE_PREFIX_BITS: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct ClientAddressDialer {
@@ -134,22 +142,44 @@ impl ClientAddressDialer {
         (is_usable && may_try(&mut state.avoid, task.into())).then_some(client)
     }
 
+    /// Returns the only address from which an IPv6 client may reach the task. A client on the loopback of a node has
+    /// none, and counts as that host.
+    fn substitute(&self, client: Option<SocketAddr>, task: IpAddr) -> Option<SocketAddrV4> {
+        let client = client?;
+        let IpAddr::V6(ip) = client.ip().to_canonical() else {
+            return None;
+        };
+        let is_in_container = self.is_wanted && task.is_ipv4() && !task.is_loopback();
+        (is_in_container && !ip.is_loopback())
+            .then(|| SocketAddrV4::new(substitute_of(ip), client.port()))
+    }
+
     /// Connects to a task of this node.
     pub(super) async fn connect(
         &self,
         client: Option<SocketAddr>,
         task: SocketAddr,
     ) -> io::Result<TcpStream> {
+        if let Some(substitute) = self.substitute(client, task.ip()) {
+            return timeout(CONNECT_TIMEOUT, from_client(substitute, task)).await?;
+        }
         let Some(source) = self.source(client, task.ip()) else {
             return from_host(task).await;
         };
-        let attempt = async { finish(clients::tcp_socket(*source.ip())?, task).await };
-        let is_silent = match timeout(CLIENT_TIMEOUT, attempt).await {
+        // Clients can cause a full backlog or a lack of ports. Neither may earn them the host's address.
+        let is_silent = match timeout(CLIENT_TIMEOUT, from_client(source, task)).await {
             Ok(Ok(stream)) => {
                 self.state().avoid.remove(&task.ip());
                 return Ok(stream);
             }
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            Ok(Err(error))
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::ConnectionRefused
+                        | io::ErrorKind::AddrNotAvailable
+                        | io::ErrorKind::AddrInUse
+                ) =>
+            {
                 return Err(error);
             }
             Ok(Err(error)) => {
@@ -158,6 +188,10 @@ impl ClientAddressDialer {
             }
             Err(_elapsed) => true,
         };
+        if is_silent && probe(*source.ip(), task.ip()).await {
+            self.state().avoid.remove(&task.ip());
+            return timeout(CONNECT_TIMEOUT, from_client(source, task)).await?;
+        }
         let stream = from_host(task).await?;
         if is_silent {
             self.avoid(task.ip());
@@ -173,7 +207,9 @@ impl ClientAddressDialer {
         task: SocketAddr,
     ) -> io::Result<UdpSocket> {
         let mut socket = None;
-        if let Some(source) = self.source(client, task.ip())
+        if let Some(substitute) = self.substitute(client, task.ip()) {
+            socket = Some(clients::udp_socket(substitute)?);
+        } else if let Some(source) = self.source(client, task.ip())
             && self.gets_replies(*source.ip(), task.ip()).await
         {
             socket = clients::udp_socket(source).ok();
@@ -197,16 +233,7 @@ impl ClientAddressDialer {
         {
             return true;
         }
-        let attempt = async {
-            clients::tcp_socket(source)?
-                .connect((task, PROBE_PORT).into())
-                .await
-        };
-        let gets_replies = match timeout(CLIENT_TIMEOUT, attempt).await {
-            Ok(Ok(_)) => true,
-            Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
-            Err(_elapsed) => false,
-        };
+        let gets_replies = probe(source, task).await;
         if gets_replies {
             let mut state = self.state();
             state.proven.retain(|_, until| *until > now);
@@ -252,6 +279,36 @@ fn may_try(avoid: &mut BTreeMap<IpAddr, Instant>, task: IpAddr) -> bool {
     }
 }
 
+/// Returns the substitute of an IPv6 client. It depends only on the client's /64, which one party usually has, so bans
+/// and rate limits by address work on every node.
+fn substitute_of(client: Ipv6Addr) -> Ipv4Addr {
+    // FNV-1a.
+    let mut hash = 0x811c_9dc5_u32;
+    for byte in client.octets().into_iter().take(8) {
+        hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    }
+    let host_bits = hash & (u32::MAX >> SUBSTITUTE_PREFIX_BITS);
+    Ipv4Addr::from(u32::from(FIRST_SUBSTITUTE) | host_bits)
+}
+
+/// Returns whether the replies of the task's container to this address arrive.
+async fn probe(source: Ipv4Addr, task: IpAddr) -> bool {
+    let attempt = async {
+        clients::tcp_socket(source)?
+            .connect((task, PROBE_PORT).into())
+            .await
+    };
+    match timeout(CLIENT_TIMEOUT, attempt).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
+        Err(_elapsed) => false,
+    }
+}
+
+async fn from_client(source: SocketAddrV4, task: SocketAddr) -> io::Result<TcpStream> {
+    finish(clients::tcp_socket(*source.ip())?, task).await
+}
+
 async fn from_host(task: SocketAddr) -> io::Result<TcpStream> {
     let socket = if task.is_ipv4() {
         TcpSocket::new_v4()?
@@ -279,6 +336,28 @@ mod tests {
             address: address.into(),
             subnet: Subnet::around(address.into(), prefix),
             has_containers: false,
+        }
+    }
+
+    #[test]
+    fn an_ipv6_client_has_a_substitute_outside_of_every_network() {
+        let clients = ClientAddressDialer::new(NodeId::from_bits(1), true);
+        let substitute = |client: &str| {
+            let client: IpAddr = client.parse().expect("an address");
+            let found = clients.substitute(Some((client, 99).into()), [172, 29, 1, 2].into());
+            found.map(|source| *source.ip())
+        };
+        let range = Subnet::around(FIRST_SUBSTITUTE, 5);
+        for client in ["2001:db8::1", "fd00::3", "fe80::1"] {
+            assert!(
+                substitute(client).is_some_and(|ip| range.contains(ip)),
+                "{client}"
+            );
+        }
+        assert_eq!(substitute("2001:db8::1"), substitute("2001:db8::2"));
+        assert_ne!(substitute("2001:db8::1"), substitute("2001:db8:0:1::1"));
+        for client in ["::1", "192.0.2.1", "::ffff:192.0.2.1"] {
+            assert_eq!(substitute(client), None, "{client}");
         }
     }
 

@@ -7,7 +7,7 @@ use crate::{
     yaml::{Map, Node, Value},
 };
 
-/// Maximum number of ports in one range. A service can publish 128 ports.
+/// Maximum number of ports in one range. A service can publish as many.
 const RANGE_MAX: usize = 1024;
 
 /// A port of a short form.
@@ -145,7 +145,7 @@ pub fn range(part: &str) -> Result<RangeInclusive<u16>, &'static str> {
     match range.len() {
         0 => Err("a range ends before it starts"),
         1..=RANGE_MAX => Ok(range),
-        _ => Err("a range has more than 1024 ports"),
+        _ => Err("a service has at most 1024 ports, and needs none with network_mode: host"),
     }
 }
 

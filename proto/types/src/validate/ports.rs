@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use super::{Result, ValidationError, count};
 use crate::endpoint::{EndpointSpec, PortConfig, PublishMode};
 
-/// Every ingress port is a listener on every node.
-const PORTS_MAX: usize = 128;
+/// Maximum number of published ports of a service. It is enough for the relay ports of a TURN server. Every ingress
+/// port is a listener on every node, and the ingress reserves 2,048 file descriptors for its listeners.
+const PORTS_MAX: usize = 1024;
 
 pub(super) fn check(endpoint: &EndpointSpec) -> Result {
     count("ports", "published ports", endpoint.ports.len(), PORTS_MAX)?;

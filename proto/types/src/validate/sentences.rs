@@ -252,7 +252,7 @@ const BROKEN: &[Change] = &[
             .for_each(|mode| port(s, 80, 80, mode))
     },
     |s| (0..2).for_each(|_| port(s, 0, 80, PublishMode::Ingress)),
-    |s| (1..130).for_each(|n| port(s, n, n, PublishMode::Ingress)),
+    |s| (1..1026).for_each(|n| port(s, n, n, PublishMode::Ingress)),
     // the whole spec
     |s| (0..40).for_each(|n| label(s, &n.to_string(), &"x".repeat(8192))),
 ];
