@@ -72,6 +72,7 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         | Rejection::Access(_)
         | Rejection::Image(_)
         | Rejection::Run(_)
+        | Rejection::Address(_)
         | Rejection::LastManager(_)
         | Rejection::RotationUnderWay
         | Rejection::NotCertified(_)

@@ -1,6 +1,7 @@
 //! Reasons why a command, or an item of one, changed nothing. Users read these messages.
 
 mod access;
+mod address;
 mod image;
 mod operation;
 mod routing;
@@ -20,7 +21,11 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::routing::ROUTES_MAX;
 pub use self::{
-    access::AccessError, image::ImageError, operation::OperationError, routing::RoutingError,
+    access::AccessError,
+    address::{AddressError, AddressUser},
+    image::ImageError,
+    operation::OperationError,
+    routing::RoutingError,
     run::RunError,
 };
 
@@ -194,8 +199,8 @@ pub enum Rejection {
     )]
     NoNetworkNamed(String),
     #[error(
-        "subnet {subnet} overlaps with {taken} of network {by}; choose another with --subnet, or \
-         leave it out"
+        "subnet {subnet} overlaps with {taken} of network {by}; a subnet exists once in a cluster, so \
+         choose another with --subnet or in the Compose file's ipam, or leave it out"
     )]
     SubnetTaken {
         subnet: Subnet,
@@ -374,4 +379,6 @@ pub enum Rejection {
     Image(#[from] ImageError),
     #[error(transparent)]
     Run(#[from] RunError),
+    #[error(transparent)]
+    Address(#[from] AddressError),
 }

@@ -358,7 +358,8 @@ impl State {
             AddressHolder::Gateway
             | AddressHolder::Node(_)
             | AddressHolder::Service(_)
-            | AddressHolder::Container(_) => None,
+            | AddressHolder::Container(_)
+            | AddressHolder::Reserved => None,
         })
     }
 

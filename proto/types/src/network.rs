@@ -4,6 +4,7 @@
 //! each task, and a virtual address for each service. Nodes derive everything else from them.
 
 mod container;
+pub mod labels;
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr, time::Duration};
 
@@ -79,6 +80,12 @@ impl Subnet {
     #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
         (self.first()..=self.last()).contains(&address)
+    }
+
+    /// Returns whether a host can have the address, which excludes the first and the last one.
+    #[must_use]
+    pub fn has_host(self, address: Ipv4Addr) -> bool {
+        self.contains(address) && address != self.first() && address != self.last()
     }
 
     #[must_use]

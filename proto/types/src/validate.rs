@@ -141,6 +141,7 @@ fn rules(spec: &ServiceSpec) -> Result {
     rollout::check("update", update, stops_in_isolation)?;
     rollout::check("rollback", rollback, stops_in_isolation)?;
     networks::check_attachments(networks)?;
+    networks::check_fixed_addresses(spec)?;
     networks::check_host(spec)?;
     networks::check_none(spec)?;
     networks::check_sidecar(spec)?;

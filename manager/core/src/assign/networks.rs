@@ -122,7 +122,10 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
                 service.tasks.extend(sent);
             }
             AddressHolder::Service(_) => service.virtual_address = Some(address),
-            AddressHolder::Gateway | AddressHolder::Node(_) | AddressHolder::Container(_) => {}
+            AddressHolder::Gateway
+            | AddressHolder::Node(_)
+            | AddressHolder::Container(_)
+            | AddressHolder::Reserved => {}
         }
     }
     for service in services.values_mut() {

@@ -14,6 +14,12 @@ fn has_format_16(state: &State) -> bool {
     state.newest_entry >= 16
 }
 
+/// The labels with fixed addresses, reserved addresses and shared aliases count. A command with such a label has format
+/// 17, so this rule needs no command that raises the cluster.
+pub(crate) fn follows_network_labels(state: &State) -> bool {
+    state.newest_entry >= 17
+}
+
 /// Several stacks in one network can each have a service with the same short name.
 pub(crate) fn shares_short_names(state: &State) -> bool {
     state.newest_entry >= SHARED_SHORT_NAMES_FORMAT

@@ -6,6 +6,7 @@
 //! numbers.
 
 mod allocator;
+mod fixed;
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -92,7 +93,7 @@ pub(crate) fn number(state: &State, seed: u64) -> u32 {
 }
 
 /// Returns the virtual addresses of a service, after all checks that need its networks. The service
-/// keeps the addresses that it has.
+/// keeps the addresses that it has, unless its fixed addresses change.
 pub(crate) fn virtual_addresses(
     state: &State,
     id: ServiceId,
@@ -112,28 +113,43 @@ pub(crate) fn virtual_addresses(
             attachment,
             replay::shares_short_names(state),
         )?;
-        let has = state.service(id).into_iter();
-        let kept = has
-            .flat_map(|service| &service.virtual_addresses)
-            .find(|at| at.network_id == network.id);
-        match (spec.endpoint.mode, kept) {
-            (EndpointMode::RoundRobin, _) => {}
-            (EndpointMode::VirtualAddress, Some(kept)) => allocated.push(*kept),
-            (EndpointMode::VirtualAddress, None) => {
-                let held = state.addresses.held(network.id);
-                let address = addresses::free(network, &held, id.bits());
-                let address = address.ok_or_else(|| Rejection::NoFreeAddress {
-                    network: name.clone(),
-                    subnet: addresses::range(network),
-                })?;
-                allocated.push(NetworkAddress {
-                    network_id: network.id,
-                    address,
-                });
-            }
+        match spec.endpoint.mode {
+            EndpointMode::RoundRobin => {}
+            EndpointMode::VirtualAddress => allocated.push(NetworkAddress {
+                network_id: network.id,
+                address: virtual_address(state, id, spec, network)?,
+            }),
         }
     }
     Ok(allocated)
+}
+
+/// Returns the fixed address of the spec, or else the one that the managers have chosen before, or else a free one.
+fn virtual_address(
+    state: &State,
+    id: ServiceId,
+    spec: &ServiceSpec,
+    network: &Network,
+) -> Result<Ipv4Addr, Rejection> {
+    if let Some(address) = fixed::demanded(state, spec, network) {
+        fixed::check(state, id, network, address)?;
+        return Ok(address);
+    }
+    // A service gives up an address that is no longer fixed, because another one may be about to take it.
+    if let Some(service) = state.service(id)
+        && fixed::demanded(state, &service.spec, network).is_none()
+        && let Some(kept) = service
+            .virtual_addresses
+            .iter()
+            .find(|at| at.network_id == network.id)
+    {
+        return Ok(kept.address);
+    }
+    let unavailable = fixed::unavailable(state, network);
+    addresses::free(network, &unavailable, id.bits()).ok_or_else(|| Rejection::NoFreeAddress {
+        network: network.spec.name.clone(),
+        subnet: addresses::range(network),
+    })
 }
 
 /// Rejects a service that could never get an address for each of its tasks.
@@ -164,7 +180,7 @@ fn check_size(network: &Network, spec: &ServiceSpec) -> Result<(), Rejection> {
 }
 
 /// Rejects a name that already stands for another service in the network, or is the alias of a
-/// container there.
+/// container there. Services of one stack can agree to share an alias.
 fn check_names(
     state: &State,
     id: ServiceId,
@@ -196,7 +212,10 @@ fn check_names(
             let mut names = reserved_names(&other.spec, held, shares_short_names);
             names.any(|known| known.eq_ignore_ascii_case(name))
         };
-        if let Some(name) = names.clone().find(|name| has(name)) {
+        let is_shared = |name: &str| {
+            replay::follows_network_labels(state) && spec.may_share_alias(&other.spec, name)
+        };
+        if let Some(name) = names.clone().find(|name| has(name) && !is_shared(name)) {
             return Err(Rejection::AliasTaken {
                 name: name.clone(),
                 network: network.clone(),
@@ -243,7 +262,7 @@ pub(crate) fn of_container(
     node: NodeId,
     container: TaskId,
 ) -> Result<OfContainer, Rejection> {
-    let held = state.addresses.held(network.id);
+    let held = fixed::unavailable(state, network);
     let known = network.gateways.get(&node).copied();
     let mut vacated = BTreeSet::new();
     let found = pair(network, &held, known, container).or_else(|| {

@@ -19,6 +19,8 @@ pub(crate) enum AddressHolder {
     Task(ServiceId, TaskId),
     /// A container that was started without Muster.
     Container(TaskId),
+    /// Kept free for a service with that fixed address. Only the allocators' copies of the index have it.
+    Reserved,
 }
 
 /// The holders of one network's addresses.

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use super::{LIST_MAX, NAME_BYTES_MAX, Result, ValidationError, count, labels};
 use crate::{
     health::{HealthPolicy, Probe},
-    network::{AddressPool, ForeignContainer, NetworkAttachment, NetworkSpec, Subnet},
+    network::{
+        AddressPool, EndpointMode, ForeignContainer, NetworkAttachment, NetworkSpec, Subnet,
+        labels::{RESERVED_ADDRESSES_LABEL, address_label},
+    },
     parse::QuotedInput,
     service::ServiceSpec,
 };
@@ -30,6 +33,15 @@ pub fn network_spec(spec: &NetworkSpec) -> Result {
     name(&spec.name)?;
     labels::check("labels", "network", &spec.labels)?;
     spec.subnet.map_or(Ok(()), subnet)?;
+    if let Some(list) = spec.labels.get(RESERVED_ADDRESSES_LABEL)
+        && (spec.subnet.is_none() || list.split(',').count() != spec.reserved_addresses().len())
+    {
+        return Err(ValidationError::new(
+            "labels",
+            format!("the label {RESERVED_ADDRESSES_LABEL} needs a subnet and a list of addresses"),
+            "give the network a subnet, and write the label like 10.9.0.5,10.9.0.6",
+        ));
+    }
     if spec.subnet.is_none() && (spec.gateway.is_some() || spec.ip_range.is_some()) {
         return Err(ValidationError::new(
             "subnet",
@@ -38,7 +50,7 @@ pub fn network_spec(spec: &NetworkSpec) -> Result {
         ));
     }
     if let (Some(within), Some(gateway)) = (spec.subnet, spec.gateway)
-        && (!within.contains(gateway) || [within.first(), within.last()].contains(&gateway))
+        && !within.has_host(gateway)
     {
         return Err(ValidationError::new(
             "gateway",
@@ -131,6 +143,30 @@ pub(super) fn address_pool(pool: AddressPool) -> Result {
         ),
         format!("use {shortest} to {PREFIX_MAX} bits"),
     ))
+}
+
+/// Checks the labels with fixed addresses. The managers check the addresses against their networks.
+pub(super) fn check_fixed_addresses(spec: &ServiceSpec) -> Result {
+    for network in spec.task.network_names() {
+        let label = address_label(network);
+        if let Some(address) = spec.labels.get(&label)
+            && address.parse::<Ipv4Addr>().is_err()
+        {
+            return Err(ValidationError::new(
+                "labels",
+                format!("the label {label} cannot be {}", QuotedInput(address)),
+                "write an IPv4 address, like 10.9.0.5",
+            ));
+        }
+    }
+    if spec.endpoint.mode == EndpointMode::RoundRobin && spec.has_fixed_address() {
+        return Err(ValidationError::new(
+            "task.networks",
+            "a fixed address is a virtual address, which a service with the endpoint mode dnsrr does not have",
+            "leave out one of the two",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks a service in the network of its nodes.

@@ -344,8 +344,10 @@ impl<'a> PolicyCheck<'a> {
                             .stack_in(short)
                             .is_some_and(|other| !self.token.covers(Some(other)))
                 });
+                // So could the fixed address of a service that is absent for the moment.
+                let takes_address = service.fixed_address(network).is_some();
                 self.need_if(
-                    takes_name || takes_short_name,
+                    takes_name || takes_short_name || takes_address,
                     stack,
                     GuardedSetting::Aliases,
                 );

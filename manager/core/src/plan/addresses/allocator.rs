@@ -11,7 +11,7 @@ use muster_types::{
     waiting::{FilterFailure, WaitingOn},
 };
 
-use super::{idle_nodes, pair, pair_without};
+use super::{fixed, idle_nodes, pair, pair_without};
 use crate::{
     action::AddressGrant,
     state::{
@@ -85,7 +85,7 @@ impl<'a> Allocator<'a> {
         let held = self
             .held
             .entry(network.id)
-            .or_insert_with(|| self.state.addresses.held(network.id));
+            .or_insert_with(|| fixed::unavailable(self.state, network));
         let known = network.gateways.get(&node).copied();
         let known = known.filter(|_| !self.vacated.contains(&(network.id, node)));
         let known = known.or_else(|| self.gateways.get(&(network.id, node)).copied());
