@@ -1,11 +1,14 @@
 //! Turns a merged project into a [`Stack`].
 
+mod addresses;
 mod backups;
+mod bound_volumes;
 mod compose;
 mod deploy;
 mod fields;
 mod files;
 mod health;
+mod ignored;
 mod keys;
 mod members;
 mod mounts;
@@ -16,6 +19,7 @@ mod routes;
 mod runs;
 mod service;
 mod sidecars;
+mod volumes_from;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,10 +143,14 @@ impl Project {
             stack.context = extension.text("context", findings).map(str::to_owned);
         }
         self.dependencies(&mut stack, findings);
+        // The names of links and of containers come later, because each of them has to stand for one service.
+        let shared_aliases = networks::share_aliases(&mut stack);
         self.links(&mut stack, findings);
         sidecars::attach(&mut stack);
         if self.dialect == Dialect::Compose {
+            self.fix_addresses(&known, &mut stack, findings);
             self.follow_compose(&mut stack, findings);
+            self.follow_volumes_from(&mut stack, findings);
         }
         backups::attach(&backups, &mut stack, findings);
         routes::name_authenticators(&mut stack);
@@ -150,7 +158,7 @@ impl Project {
         self.reduce_to_selection(&mut stack);
         ports::conflicts(&stack, findings);
         routes::conflicts(&stack, findings);
-        networks::conflicts(&stack, findings);
+        networks::conflicts(&stack, &shared_aliases, findings);
         stack
     }
 

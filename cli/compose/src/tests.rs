@@ -2,6 +2,7 @@
 
 mod advice;
 mod builds;
+mod compose_keys;
 mod dialect;
 mod files;
 mod limits;

@@ -9,6 +9,7 @@ mod contents;
 mod project;
 mod selection;
 pub(super) mod show;
+mod volumes_from;
 
 use std::{collections::BTreeSet, sync::Arc};
 

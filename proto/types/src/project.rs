@@ -12,6 +12,7 @@ use crate::{
     runs::ServiceRole,
     service::ServiceSpec,
     stack::owner,
+    volume::{SCOPE_CLUSTER, SCOPE_LABEL},
 };
 
 /// Label with the source of a volume, or of a secret that has an archive of the source's files.
@@ -33,6 +34,18 @@ pub const SCRATCH: &str = "scratch";
 /// Label of a kept volume that has taken the place of a mount without a name. A kept volume without this label stands
 /// for a `VOLUME` of the image.
 const REPLACES_MOUNT_LABEL: &str = "muster.replaces_mount";
+
+/// Label of a service with `volumes_from`. It lists the services whose volumes without a name the service mounts too,
+/// as in `shop_data:ro,shop_app`. If several of them have one target, the first counts.
+pub const VOLUMES_FROM_LABEL: &str = "muster.volumes_from";
+
+/// An entry of [`VOLUMES_FROM_LABEL`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeSource {
+    /// The name in the cluster.
+    pub service: String,
+    pub read_only: bool,
+}
 
 /// Maximum size of a file that a takeover compares with the project's.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -170,6 +183,58 @@ impl ServiceSpec {
         }
     }
 
+    /// Returns the entries of [`VOLUMES_FROM_LABEL`].
+    #[must_use]
+    pub fn volume_sources(&self) -> Vec<VolumeSource> {
+        let Some(list) = self.labels.get(VOLUMES_FROM_LABEL) else {
+            return Vec::new();
+        };
+        let mut sources = Vec::new();
+        for entry in list.split(',') {
+            let read_only_service = entry.strip_suffix(":ro");
+            sources.push(VolumeSource {
+                service: read_only_service.unwrap_or(entry).to_owned(),
+                read_only: read_only_service.is_some(),
+            });
+        }
+        sources
+    }
+
+    /// Writes [`VOLUMES_FROM_LABEL`].
+    pub fn set_volume_sources(&mut self, sources: &[VolumeSource]) {
+        let mut entries = Vec::new();
+        for VolumeSource { service, read_only } in sources {
+            let suffix = if *read_only { ":ro" } else { "" };
+            entries.push(format!("{service}{suffix}"));
+        }
+        self.labels
+            .insert(VOLUMES_FROM_LABEL.to_owned(), entries.join(","));
+    }
+
+    /// Mounts the [kept volumes](Self::kept_volume) of the first replica of `source`. They replace this service's own
+    /// kept volumes at the same targets, and no other mount.
+    pub fn mount_kept_volumes_of(&mut self, source: &Self, read_only: bool) {
+        let source_mounts = source.task.container.mounts.iter();
+        for kept in source_mounts.filter(|mount| source.keeps(mount)) {
+            let mut mounts = std::mem::take(&mut self.task.container.mounts);
+            mounts.retain(|mount| !(mount.is_at(&kept.target) && self.keeps(mount)));
+            self.task.container.mounts = mounts;
+            if self.task.container.has_target(&kept.target) {
+                continue;
+            }
+            let mut shared = kept.clone();
+            shared.read_only |= read_only;
+            if let MountSource::Volume { name, options } = &mut shared.source {
+                *name = name.replace("{{.Task.Slot}}", "1");
+                // All replicas of this service then run on the node with the data.
+                options
+                    .labels
+                    .insert(SCOPE_LABEL.to_owned(), SCOPE_CLUSTER.to_owned());
+            }
+            self.task.container.mounts.push(shared);
+        }
+    }
+
     /// The inverse of [`Self::add_kept`], for all kept volumes.
     pub fn remove_kept(&mut self) {
         for mut mount in std::mem::take(&mut self.task.container.mounts) {
@@ -220,6 +285,33 @@ fn replaces_mount(kept: &Mount) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn volumes_from_replaces_only_the_own_volumes_without_a_name() {
+        let mut source = ServiceSpec::new("shop_data", "app:1");
+        let kept = ["/a", "/b", "/c"].map(|target| source.kept_volume(target));
+        source.task.container.mounts = kept.into();
+        let mut spec = ServiceSpec::new("shop_web", "app:1");
+        let named = Mount {
+            source: MountSource::volume("named"),
+            target: "/b".to_owned(),
+            read_only: false,
+        };
+        spec.task.container.mounts = vec![spec.kept_volume("/a"), named];
+        spec.mount_kept_volumes_of(&source, true);
+        let mounts = spec.task.container.mounts.iter();
+        let shown: Vec<_> = mounts
+            .map(|mount| (mount.data_source(), mount.read_only))
+            .collect();
+        assert_eq!(
+            shown,
+            [
+                (Some("named"), false),
+                (Some("shop_data.1.a"), true),
+                (Some("shop_data.1.c"), true)
+            ]
+        );
+    }
 
     #[test]
     fn sources_keep_their_words_for_good() {

@@ -4,6 +4,7 @@ mod commands;
 mod includes;
 mod peers;
 mod select;
+mod keys;
 mod unknowns;
 
 use muster_lab::require;

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod archives;
+mod bound_volumes;
 pub mod down;
 mod homes;
 mod included_names;

@@ -67,6 +67,16 @@ impl SourceForm {
     }
 }
 
+/// Records in a volume of the top level how the `device` of its `driver_opts` was written.
+pub(super) fn record_device(volume: &mut Map, origin: &FileContext) {
+    let options = volume.get("driver_opts");
+    if let Some(device) = options.and_then(|options| options.get("device")).cloned()
+        && let Some(source) = device.as_text()
+    {
+        SourceForm::record(volume, source, &device, origin);
+    }
+}
+
 const PROPAGATIONS: [&str; 6] = [
     "private", "rprivate", "shared", "rshared", "slave", "rslave",
 ];

@@ -9,7 +9,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use muster_types::{
-    mount::{Mount, MountSource, plain_path},
+    mount::{Mount, MountSource},
     parse,
     pin::full_tag,
     project::PROJECT_LABEL,
@@ -113,7 +113,7 @@ impl Project {
         Some(ProjectMount {
             at: mount.at,
             service: key.to_owned(),
-            target: plain_path(mount.text_of("target")?),
+            target: super::mounts::absolute_target(mount.text_of("target")?),
             source,
             path: path.to_owned(),
             read_only: is_read_only(mount),
@@ -125,7 +125,7 @@ impl Project {
     ///
     /// Returns `None` for a path on the nodes. That is a source that the file has as an absolute path, or whose
     /// variable, such as `${PWD}`, does not lead into the project's directory.
-    fn project_source(&self, form: SourceForm, path: &Path) -> Option<String> {
+    pub(super) fn project_source(&self, form: SourceForm, path: &Path) -> Option<String> {
         let dir = &self.origin.dir;
         match (form, &self.origin.home) {
             (SourceForm::Home, Some(home)) if path.starts_with(home) => {
@@ -204,6 +204,13 @@ fn is_path_on_nodes(spec: &ServiceSpec, path: &Path) -> bool {
     path.contains("{{") || scope.is_some_and(|scope| scope == SCOPE_SHARED)
 }
 
+/// Returns whether the path is below `/run`, which is empty after each boot, and is not named as a socket.
+fn is_runtime_directory(path: &str) -> bool {
+    let path = Path::new(path);
+    (path.starts_with("/run") || path.starts_with("/var/run"))
+        && path.extension().is_none_or(|ending| ending != "sock")
+}
+
 fn is_read_only(mount: &Node) -> bool {
     let value = mount
         .text_of("read_only")
@@ -267,9 +274,10 @@ fn keep_data(spec: &mut ServiceSpec, project_mounts: &[ProjectMount]) {
                     .or_insert_with(|| SCOPE_CLUSTER.to_owned());
             }
             MountSource::Bind { path, options } => {
-                // A missing path is created only if the task writes its data there. Any other path must exist, so the
-                // task goes to another node instead of starting with an empty directory.
-                options.create_source &= writes_lasting_data;
+                // A missing path is created only if the task writes its data or its runtime files there. Any other path
+                // must exist, so the task goes to another node instead of starting with an empty directory.
+                options.create_source &=
+                    writes_lasting_data || (!read_only && is_runtime_directory(path));
                 if can_be_pinned && writes_lasting_data {
                     spec.labels
                         .entry(scope_label(path))

@@ -271,7 +271,7 @@ pub(crate) fn unenforced(instead: &str) -> String {
 }
 
 /// Returns whether the value turns the key off, so it does not matter that it is unsupported.
-fn is_off(node: &Node) -> bool {
+pub(super) fn is_off(node: &Node) -> bool {
     match &node.value {
         Value::Null => true,
         Value::Text(text) => text.is_plain && text.text.eq_ignore_ascii_case("false"),

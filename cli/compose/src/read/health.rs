@@ -23,9 +23,14 @@ pub(super) fn read(
         container.health = HealthPolicy::Disabled;
         return;
     }
+    // As in Docker, zero stands for the default.
     let timing = HealthTiming {
-        interval: fields.duration("interval", findings),
-        timeout: fields.duration("timeout", findings),
+        interval: fields
+            .duration("interval", findings)
+            .filter(|interval| !interval.is_zero()),
+        timeout: fields
+            .duration("timeout", findings)
+            .filter(|timeout| !timeout.is_zero()),
         retries: fields
             .whole("retries", u32::MAX, findings)
             .filter(|retries| *retries > 0),

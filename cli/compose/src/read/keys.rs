@@ -154,26 +154,11 @@ pub(super) const SERVICE_NETWORK: Keys = &[
         "driver_opts",
         NoEffect("a network has the same options for all services"),
     ),
-    (
-        "ipv4_address",
-        NoEffect("the managers choose addresses; use the name of the service"),
-    ),
-    (
-        "ipv6_address",
-        NoEffect("networks have IPv4 addresses only; use the name of the service"),
-    ),
-    (
-        "link_local_ips",
-        NoEffect("networks have IPv4 addresses only"),
-    ),
-    (
-        "mac_address",
-        NoEffect("the engine chooses the address of each container"),
-    ),
-    (
-        "interface_name",
-        NoEffect("the engine names the interfaces"),
-    ),
+    ("ipv4_address", Read),
+    ("ipv6_address", Read),
+    ("link_local_ips", Read),
+    ("mac_address", Read),
+    ("interface_name", Read),
     (
         "priority",
         NoEffect("the networks are joined in order of their names"),
@@ -262,7 +247,12 @@ pub(super) const NETWORK: Keys = &[
     ("external", Read),
     ("ipam", Read),
     ("enable_ipv4", Harmless),
-    ("enable_ipv6", NoEffect("networks have IPv4 addresses only")),
+    (
+        "enable_ipv6",
+        NoEffect(
+            "tasks have IPv4 only, and see the IPv6 clients of published ports at addresses in 240.0.0.0/5",
+        ),
+    ),
 ];
 
 pub(super) const IPAM: Keys = &[
@@ -275,10 +265,7 @@ pub(super) const IPAM_CONFIG: Keys = &[
     ("subnet", Read),
     ("gateway", Read),
     ("ip_range", Read),
-    (
-        "aux_addresses",
-        NoEffect("the managers allocate all addresses; choose an ip_range without these"),
-    ),
+    ("aux_addresses", Read),
 ];
 
 pub(super) const VOLUME: Keys = &[

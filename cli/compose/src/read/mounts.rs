@@ -12,6 +12,7 @@ use muster_types::{
 
 use super::{DeclaredObjects, backups::VolumeBackup, fields::FieldReader, files, keys};
 use crate::{
+    Dialect,
     finding::{Findings, Location},
     similar::nearest,
     stack::StackVolume,
@@ -137,6 +138,11 @@ pub(super) fn all(
     for (text, at) in service.strings("tmpfs", findings) {
         mounts.push(tmpfs(text, at, &service.path("tmpfs"), findings));
     }
+    if known.dialect == Dialect::Compose {
+        for mount in &mut mounts {
+            mount.target = absolute_target(&mount.target);
+        }
+    }
     if let Some(size_bytes) = service.parse("shm_size", parse::memory, findings) {
         mounts.push(Mount {
             source: MountSource::Tmpfs {
@@ -149,6 +155,16 @@ pub(super) fn all(
         });
     }
     mounts
+}
+
+/// Resolves a relative target from the container's root. A target that cannot be meant that way, such as `~/data` or a
+/// path of Windows, stays as it is, and the validation rejects it.
+pub(super) fn absolute_target(target: &str) -> String {
+    if target.starts_with(['/', '~', '{']) || target.contains([':', '\\']) {
+        plain_path(target)
+    } else {
+        plain_path(&format!("/{target}"))
+    }
 }
 
 fn read_mount(

@@ -1,9 +1,9 @@
 //! Networks, and the networks of a service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
-    network::{NetworkAttachment, NetworkSpec},
+    network::{NetworkAttachment, NetworkSpec, labels::SHARES_ALIASES_LABEL},
     parse,
     service::ServiceSpec,
     validate,
@@ -12,7 +12,7 @@ use muster_types::{
 use super::{
     DeclaredObjects,
     fields::{FieldReader, unenforced},
-    keys, sidecars,
+    ignored, keys, sidecars,
 };
 use crate::{
     Dialect,
@@ -21,6 +21,10 @@ use crate::{
     stack::{NAMESPACE_LABEL, Stack, StackNetwork, service_name},
     yaml::Node,
 };
+
+/// The aliases that several services declare in one network: the key of each service, the network, and the alias in
+/// lower case.
+pub(super) type SharedAliases = BTreeSet<(String, String, String)>;
 
 /// Network of services that name none.
 const DEFAULT: &str = "default";
@@ -128,7 +132,7 @@ fn one(
     network.attachable = fields.truth("attachable", findings).unwrap_or_default();
     network.internal = fields.truth("internal", findings).unwrap_or_default();
     network.labels.extend(fields.pairs("labels", findings));
-    addresses(&fields, &mut network, findings);
+    addresses(&fields, known.dialect, &mut network, findings);
     if let Err(invalid) = validate::network_spec(&network) {
         findings.error(node.key, &path, invalid.to_string());
     }
@@ -165,11 +169,16 @@ fn driver(fields: &FieldReader<'_>, dialect: Dialect, findings: &mut Findings) {
     }
 }
 
-fn addresses(fields: &FieldReader<'_>, network: &mut NetworkSpec, findings: &mut Findings) {
+fn addresses(
+    fields: &FieldReader<'_>,
+    dialect: Dialect,
+    network: &mut NetworkSpec,
+    findings: &mut Findings,
+) {
     let Some(ipam) = fields.below("ipam", keys::IPAM, findings) else {
         return;
     };
-    for (index, node) in ipam.list("config", findings).iter().enumerate() {
+    for node in ipam.list("config", findings) {
         let path = ipam.path("config");
         let Some(config) = FieldReader::open(node, path.clone(), keys::IPAM_CONFIG, findings)
         else {
@@ -179,9 +188,9 @@ fn addresses(fields: &FieldReader<'_>, network: &mut NetworkSpec, findings: &mut
             config
                 .get(key)
                 .and_then(Node::as_text)
-                .is_some_and(|text| text.contains("::"))
+                .is_some_and(|text| text.contains(':'))
         };
-        if index > 0 || is_v6("subnet") {
+        if network.subnet.is_some() || is_v6("subnet") {
             let text = "this has no effect: a network has one subnet, with IPv4 addresses";
             findings.warning(node.at, &path, text);
             continue;
@@ -189,7 +198,31 @@ fn addresses(fields: &FieldReader<'_>, network: &mut NetworkSpec, findings: &mut
         network.subnet = config.parse("subnet", parse::subnet, findings);
         network.gateway = config.parse("gateway", parse::ipv4, findings);
         network.ip_range = config.parse("ip_range", parse::subnet, findings);
+        auxiliary_addresses(&config, dialect, network, findings);
     }
+}
+
+/// Reserves `aux_addresses` in the dialect of Compose.
+fn auxiliary_addresses(
+    config: &FieldReader<'_>,
+    dialect: Dialect,
+    network: &mut NetworkSpec,
+    findings: &mut Findings,
+) {
+    let path = config.path("aux_addresses");
+    let mut reserved = Vec::new();
+    for (_, node) in config.entries("aux_addresses", findings) {
+        if dialect == Dialect::Swarm {
+            let instead = "the managers allocate all addresses; choose an ip_range without these";
+            ignored::report(node.key, &path, instead, dialect, findings);
+            continue;
+        }
+        match parse::ipv4(node.as_text().unwrap_or_default()) {
+            Ok(address) => reserved.push(address),
+            Err(error) => findings.error(node.at, &path, error.to_string()),
+        }
+    }
+    super::addresses::reserve(network, reserved.into_iter());
 }
 
 /// Puts a service into its networks, in order of their names. The service's key is its name in all of
@@ -295,6 +328,8 @@ fn attachments(
             keys::SERVICE_NETWORK,
             findings,
         ) {
+            ignored::check_network(&fields, known.dialect, findings);
+            warn_of_fixed_addresses(&fields, known.dialect, findings);
             for alias in fields.words("aliases", findings) {
                 if !attachment.aliases.contains(&alias) {
                     attachment.aliases.push(alias);
@@ -309,6 +344,16 @@ fn attachments(
     attachments
 }
 
+/// Swarm ignores fixed addresses. [`super::addresses`] reads them in the dialect of Compose.
+fn warn_of_fixed_addresses(fields: &FieldReader<'_>, dialect: Dialect, findings: &mut Findings) {
+    for key in ["ipv4_address", "ipv6_address"] {
+        if let Some(node) = fields.get(key).filter(|_| dialect == Dialect::Swarm) {
+            let instead = "the managers choose addresses; use the name of the service";
+            ignored::report(node.key, &fields.path(key), instead, dialect, findings);
+        }
+    }
+}
+
 fn attachment(network: &str, service: &str, known: &DeclaredObjects) -> NetworkAttachment {
     NetworkAttachment {
         network: known.networks.get(network).cloned().unwrap_or_default(),
@@ -316,9 +361,38 @@ fn attachment(network: &str, service: &str, known: &DeclaredObjects) -> NetworkA
     }
 }
 
+/// In the dialect of Compose, lets an alias that several services declare in one network stand for all of them.
+pub(super) fn share_aliases(stack: &mut Stack) -> SharedAliases {
+    let mut shared = SharedAliases::new();
+    if stack.dialect == Dialect::Swarm {
+        return shared;
+    }
+    let mut holders: BTreeMap<(String, String), BTreeSet<String>> = BTreeMap::new();
+    for (key, service) in &stack.services {
+        let spec = &service.spec;
+        for NetworkAttachment { network, aliases } in &spec.task.networks {
+            for alias in aliases.iter().filter(|alias| !spec.is_short_name(alias)) {
+                let name = (network.clone(), alias.to_ascii_lowercase());
+                holders.entry(name).or_default().insert(key.clone());
+            }
+        }
+    }
+    holders.retain(|_, keys| keys.len() > 1);
+    for ((network, alias), keys) in holders {
+        for key in keys {
+            if let Some(service) = stack.services.get_mut(&key) {
+                let labels = &mut service.spec.labels;
+                labels.insert(SHARES_ALIASES_LABEL.to_owned(), "true".to_owned());
+            }
+            shared.insert((key, network.clone(), alias.clone()));
+        }
+    }
+    shared
+}
+
 /// Reports names that two services reserve in one network, which the managers would reject. A service
 /// reserves its full name and its aliases in any case, but not its key in the file.
-pub(super) fn conflicts(stack: &Stack, findings: &mut Findings) {
+pub(super) fn conflicts(stack: &Stack, shared: &SharedAliases, findings: &mut Findings) {
     let mut owners: BTreeMap<(&str, String), &str> = BTreeMap::new();
     for (key, service) in &stack.services {
         let spec = &service.spec;
@@ -327,7 +401,14 @@ pub(super) fn conflicts(stack: &Stack, findings: &mut Findings) {
             for name in chosen.chain([&spec.name]) {
                 let entry = owners.entry((network.as_str(), name.to_ascii_lowercase()));
                 let owner = *entry.or_insert(key.as_str());
-                if owner != key {
+                let is_shared = |service: &str| {
+                    shared.contains(&(
+                        service.to_owned(),
+                        network.clone(),
+                        name.to_ascii_lowercase(),
+                    ))
+                };
+                if owner != key && !(is_shared(owner) && is_shared(key)) {
                     let text = format!(
                         "the name {} belongs to {owner} in network {network} already; change the \
                          alias or link of one of the two services",

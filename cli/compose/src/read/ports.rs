@@ -1,6 +1,9 @@
 //! Published ports of a service.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use muster_types::{
     endpoint::{PortConfig, Protocol, PublishMode},
@@ -8,9 +11,13 @@ use muster_types::{
 };
 
 use super::{fields::FieldReader, keys};
-use crate::{canonical, finding::Findings, stack::Stack, yaml::Node};
+use crate::{Dialect, canonical, finding::Findings, stack::Stack, yaml::Node};
 
-pub(super) fn all(service: &FieldReader<'_>, findings: &mut Findings) -> Vec<PortConfig> {
+pub(super) fn all(
+    service: &FieldReader<'_>,
+    dialect: Dialect,
+    findings: &mut Findings,
+) -> Vec<PortConfig> {
     let path = service.path("ports");
     let nodes = service.list("ports", findings);
     let mut ports: Vec<_> = nodes
@@ -27,7 +34,36 @@ pub(super) fn all(service: &FieldReader<'_>, findings: &mut Findings) -> Vec<Por
     ports.retain(|port| {
         !port.host_ip.is_some_and(|ip| ip.is_unspecified()) || !everywhere.contains(&key(port))
     });
+    if dialect == Dialect::Compose {
+        close_host_ports_to_ipv6(service, &mut ports, findings);
+    }
     ports
+}
+
+/// Opens the ports in host mode on IPv4 only. Docker Engine would relay their IPv6 clients from the gateway of the
+/// task's network, and many programs trust the addresses of their own network.
+fn close_host_ports_to_ipv6(
+    service: &FieldReader<'_>,
+    ports: &mut [PortConfig],
+    findings: &mut Findings,
+) {
+    for port in ports
+        .iter_mut()
+        .filter(|port| port.mode == PublishMode::Host)
+    {
+        match port.host_ip.map(|ip| ip.to_canonical()) {
+            None => port.host_ip = Some(Ipv4Addr::UNSPECIFIED.into()),
+            Some(IpAddr::V6(ip)) if !ip.is_loopback() => {
+                let at = service.get("ports").map_or(service.at, |node| node.key);
+                let text = format!(
+                    "a port in host mode cannot be open at {ip}, because its clients would appear as members of the \
+                     service's network; remove mode: host"
+                );
+                findings.unsupported(at, &service.path("ports"), text);
+            }
+            Some(IpAddr::V4(_) | IpAddr::V6(_)) => {}
+        }
+    }
 }
 
 fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {

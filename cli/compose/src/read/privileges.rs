@@ -1,5 +1,5 @@
-//! Devices, generic resources and privileges. A right that Muster lacks is a warning, so files that Swarm takes deploy.
-//! A restriction that it lacks is an error.
+//! Devices, generic resources and privileges. A right that Muster lacks is a warning in the dialect of Swarm, so files
+//! that Swarm takes deploy. It is an error in that of Compose, and a restriction that Muster lacks always is one.
 
 use muster_types::{
     parse::{self, ParseError},
@@ -7,8 +7,11 @@ use muster_types::{
     writer::PRIVATE_IPC_LABEL,
 };
 
-use super::fields::{FieldReader, unenforced};
-use crate::{Findings, yaml::Node};
+use super::{
+    fields::{FieldReader, unenforced},
+    ignored,
+};
+use crate::{Dialect, Findings, yaml::Node};
 
 fn items<'a>(node: Option<&'a Node>, key: &str) -> impl Iterator<Item = &'a Node> + use<'a> {
     node.and_then(|node| node.get(key)?.as_list())
@@ -22,7 +25,11 @@ pub(super) fn private_ipc_label(fields: &FieldReader<'_>) -> Option<(String, Str
     is_private.then(|| (PRIVATE_IPC_LABEL.to_owned(), "true".to_owned()))
 }
 
-pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privileges {
+pub(super) fn read(
+    fields: &FieldReader<'_>,
+    dialect: Dialect,
+    findings: &mut Findings,
+) -> Privileges {
     let mut all = Privileges {
         is_privileged: fields.truth("privileged", findings).unwrap_or_default(),
         ..Privileges::default()
@@ -40,8 +47,10 @@ pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privile
         {
             let instead = "the engine's own seccomp profile applies";
             findings.unsupported(node.at, &path, unenforced(instead));
-        } else {
+        } else if text.ends_with("builtin") {
             findings.warning(node.at, &path, format!("this has no effect: {error}"));
+        } else {
+            ignored::report(node.at, &path, &error.to_string(), dialect, findings);
         }
     };
     for node in devices {

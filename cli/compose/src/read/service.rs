@@ -23,8 +23,8 @@ use muster_types::{
 };
 
 use super::{
-    DeclaredObjects, deploy, fields::FieldReader, files, health, keys, mounts, networks, ports,
-    routes, sidecars,
+    DeclaredObjects, deploy, fields::FieldReader, files, health, ignored, keys, mounts, networks,
+    ports, routes, sidecars, volumes_from,
 };
 use crate::{
     Dialect,
@@ -72,7 +72,7 @@ pub(super) fn read(
     let mut spec = ServiceSpec {
         name: service_name(&known.stack, key),
         task: TaskSpec {
-            container: container(&fields, image, findings),
+            container: container(&fields, image, known.dialect, findings),
             // Files have no key for these.
             force_update: 0,
             has_compose_semantics: false,
@@ -104,11 +104,13 @@ pub(super) fn read(
         let files = files::mounts(&fields, kind, known, findings);
         spec.task.container.files.extend(files);
     }
-    spec.endpoint.ports = ports::all(&fields, findings);
+    spec.endpoint.ports = ports::all(&fields, known.dialect, findings);
     deploy::read(&fields, known.dialect, &mut spec, findings);
     spec.labels.append(&mut of_binds.labels);
     routes::read(&fields, known, &mut spec, findings);
     networks::join(&fields, key, known, &mut spec, findings);
+    add_domain(&fields, known.dialect, &mut spec, findings);
+    ignored::check_service(&fields, known.dialect, findings);
     add_own_labels(&fields, &known.stack, image, &mut spec);
     if let Some(platform) = fields.text("platform", findings) {
         spec.task
@@ -151,7 +153,12 @@ fn add_own_labels(fields: &FieldReader<'_>, stack: &str, image: &str, spec: &mut
         .extend(super::privileges::private_ipc_label(fields));
 }
 
-fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> ContainerSpec {
+fn container(
+    fields: &FieldReader<'_>,
+    image: &str,
+    dialect: Dialect,
+    findings: &mut Findings,
+) -> ContainerSpec {
     let text = |key: &str, findings: &mut Findings| {
         fields
             .text(key, findings)
@@ -166,7 +173,7 @@ fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> 
         no_new_privileges: no_new_privileges(fields, findings),
         env: environment(fields, findings),
         labels: fields.pairs("labels", findings),
-        user: text("user", findings),
+        user: text("user", findings).as_deref().map(complete_user),
         workdir: text("working_dir", findings),
         hostname: text("hostname", findings),
         read_only: fields.truth("read_only", findings).unwrap_or_default(),
@@ -177,7 +184,7 @@ fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> 
         stop_signal: fields.parse("stop_signal", parse::signal, findings),
         hosts: hosts(fields, findings),
         dns: dns(fields, findings),
-        options: engine_options(fields, findings),
+        options: engine_options(fields, dialect, findings),
         stop_grace_period: fields
             .duration("stop_grace_period", findings)
             .unwrap_or(ContainerSpec::STOP_GRACE_PERIOD),
@@ -193,7 +200,52 @@ fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> 
     container
 }
 
-fn engine_options(fields: &FieldReader<'_>, findings: &mut Findings) -> EngineOptions {
+/// Completes `USER:GROUP` as Docker does, because unset variables leave its parts empty. An empty user is root, and an
+/// empty group is that of the user.
+fn complete_user(text: &str) -> String {
+    let (user, group) = text.split_once(':').unwrap_or((text, ""));
+    let user = if user.is_empty() { "0" } else { user };
+    if group.is_empty() {
+        user.to_owned()
+    } else {
+        format!("{user}:{group}")
+    }
+}
+
+/// Appends `domainname` to the host name in the dialect of Compose, so the service finds its fully qualified name. The
+/// short host name stays a name in the service's networks.
+fn add_domain(
+    fields: &FieldReader<'_>,
+    dialect: Dialect,
+    spec: &mut ServiceSpec,
+    findings: &mut Findings,
+) {
+    let Some(domain) = fields.text("domainname", findings) else {
+        return;
+    };
+    match &mut spec.task.container.hostname {
+        Some(hostname) if dialect == Dialect::Compose && !hostname.contains(['.', '{']) => {
+            for network in &mut spec.task.networks {
+                if !network.aliases.contains(hostname) {
+                    network.aliases.push(hostname.clone());
+                }
+            }
+            hostname.push('.');
+            hostname.push_str(domain);
+        }
+        Some(_) | None => {
+            let at = fields.get("domainname").map_or(fields.at, |node| node.key);
+            let text = "this has no effect: write the whole name in hostname";
+            findings.warning(at, &fields.path("domainname"), text);
+        }
+    }
+}
+
+fn engine_options(
+    fields: &FieldReader<'_>,
+    dialect: Dialect,
+    findings: &mut Findings,
+) -> EngineOptions {
     let logging = fields.below("logging", keys::LOGGING, findings);
     let log = logging.map(|logging| LogDriver {
         name: logging
@@ -214,7 +266,7 @@ fn engine_options(fields: &FieldReader<'_>, findings: &mut Findings) -> EngineOp
         host_network: false,
         no_network: false,
         network_of: None,
-        privileges: super::privileges::read(fields, findings),
+        privileges: super::privileges::read(fields, dialect, findings),
     }
 }
 
@@ -335,10 +387,19 @@ fn dns(fields: &FieldReader<'_>, findings: &mut Findings) -> DnsConfig {
             Err(error) => findings.error(at, &fields.path("dns"), error.to_string()),
         }
     }
+    let mut search = fields.words("dns_search", findings);
+    let mut options = fields.words("dns_opt", findings);
+    options.retain(|option| !option.is_empty());
+    // An empty domain still replaces the search list of the host. A dot does the same.
+    let replaces_search = !search.is_empty();
+    search.retain(|domain| !domain.is_empty());
+    if replaces_search && search.is_empty() {
+        search.push(".".to_owned());
+    }
     DnsConfig {
         servers,
-        search: fields.words("dns_search", findings),
-        options: fields.words("dns_opt", findings),
+        search,
+        options,
     }
 }
 
@@ -407,7 +468,8 @@ fn dependencies(
         .strings("links", findings)
         .into_iter()
         .map(|(link, _)| link);
-    for link in links.chain(sidecars::owner(fields, known)) {
+    let sources = volumes_from::sources(fields, known.dialect, findings);
+    for link in links.chain(sidecars::owner(fields, known)).chain(sources) {
         let service = link.split(':').next().unwrap_or_default().to_owned();
         if named.insert(service.clone()) {
             dependencies.push(Dependency {

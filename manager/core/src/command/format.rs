@@ -6,7 +6,7 @@
 //!
 //! The next release that needs a format of its own empties the lists in this file, and adds its own commands.
 
-use muster_types::{backup, service::ServiceSpec};
+use muster_types::{backup, network::NetworkSpec, service::ServiceSpec};
 
 use super::{AccessCommand, Command, OperationCommand, ReleaseSource, StackCommand, VolumeCommand};
 use crate::{
@@ -34,6 +34,7 @@ fn waits_for_last_manager(command: &Command) -> bool {
         Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } => {
             is_new_spec(spec)
         }
+        Command::CreateNetwork { spec, .. } => is_new_network(spec),
         Command::Stack(command) => release_parts(command).iter().any(is_new_part),
         Command::Access(command) => matches!(**command, AccessCommand::ConfirmToken { .. }),
         Command::Volumes(command) => is_new_volume_command(command),
@@ -41,7 +42,6 @@ fn waits_for_last_manager(command: &Command) -> bool {
         | Command::SetUnlockKey(_)
         | Command::RollbackService { .. }
         | Command::RemoveService { .. }
-        | Command::CreateNetwork { .. }
         | Command::RemoveNetwork { .. }
         | Command::AttachContainer { .. }
         | Command::DetachContainer { .. }
@@ -75,10 +75,18 @@ fn waits_for_last_manager(command: &Command) -> bool {
 
 fn is_new_spec(spec: &ServiceSpec) -> bool {
     backup::decline_default(&spec.labels)
+        || spec.has_fixed_address()
+        || spec.shares_aliases()
+        || !spec.volume_sources().is_empty()
+}
+
+fn is_new_network(spec: &NetworkSpec) -> bool {
+    !spec.reserved_addresses().is_empty()
 }
 
 fn is_new_part(part: &ReleasePart) -> bool {
     matches!(part, ReleasePart::Service(service) if is_new_spec(&service.spec))
+        || matches!(part, ReleasePart::Network(spec) if is_new_network(spec))
 }
 
 fn release_parts(command: &StackCommand) -> &[ReleasePart] {

@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    net::Ipv4Addr,
 };
 
 use muster_types::{
@@ -23,6 +24,7 @@ use crate::{state::State, volumes::writers::Writer};
 pub enum Claim {
     Port(Protocol, u16),
     Name { network: String, name: String },
+    Address { network: String, address: Ipv4Addr },
     Volume(String),
     Route(String),
 }
@@ -32,6 +34,7 @@ impl Claim {
         match self {
             Claim::Port(..) => "port",
             Claim::Name { .. } => "name",
+            Claim::Address { .. } => "address",
             Claim::Volume(_) => "volume",
             Claim::Route(_) => "route",
         }
@@ -40,7 +43,9 @@ impl Claim {
     pub(super) fn verb(&self) -> &'static str {
         match self {
             Claim::Port(..) => "published by",
-            Claim::Name { .. } | Claim::Volume(_) | Claim::Route(_) => "used by",
+            Claim::Name { .. } | Claim::Address { .. } | Claim::Volume(_) | Claim::Route(_) => {
+                "used by"
+            }
         }
     }
 }
@@ -50,6 +55,9 @@ impl fmt::Display for Claim {
         match self {
             Claim::Port(protocol, number) => write!(out, "port {number}/{protocol}"),
             Claim::Name { network, name } => write!(out, "the name {name} in network {network}"),
+            Claim::Address { network, address } => {
+                write!(out, "the address {address} in network {network}")
+            }
             Claim::Volume(name) => write!(out, "volume {name}"),
             Claim::Route(name) => write!(out, "the route {name}"),
         }
@@ -99,7 +107,13 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
         claims.insert(Claim::Port(port.protocol, port.published), sharing);
     }
     for attachment in &spec.task.networks {
-        for name in crate::state::addresses::reserved_names(spec, attachment, true) {
+        if let Some(address) = spec.fixed_address(&attachment.network) {
+            let network = attachment.network.clone();
+            claims.insert(Claim::Address { network, address }, Sharing::Exclusive);
+        }
+        // The simulation of the deployment finds a shared alias that belongs to another stack.
+        let names = crate::state::addresses::reserved_names(spec, attachment, true);
+        for name in names.filter(|name| !spec.shares_aliases() || **name == spec.name) {
             let network = attachment.network.clone();
             let name = name.to_ascii_lowercase();
             claims.insert(Claim::Name { network, name }, Sharing::Exclusive);

@@ -181,6 +181,9 @@ impl StacksApi {
                 }
             }
         }
+        self.handle
+            .replica
+            .read(|state| super::volumes_from::share_unnamed_volumes(state, &mut request));
         Ok(request)
     }
 

@@ -139,7 +139,11 @@ pub(super) async fn deploy(
     }
     check_context(&stack, context)?;
     let daemon = context.connect().await?;
-    let cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
+    let mut cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
+    if super::bound_volumes::mount(&project, &mut stack, &cluster) {
+        // The nodes have not been queried for the new sources.
+        cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
+    }
     let selected_count = stack.services.len();
     let choices = ServiceChoices::decide(&args.selection, purpose, &project, &mut stack, &cluster);
     if !builds.is_empty() && stack.services.len() < selected_count {

@@ -21,20 +21,14 @@ pub(in super::super) const SERVICE: Keys = &[
     ("networks", Read),
     ("network_mode", Read),
     ("links", Read),
-    (
-        "external_links",
-        NoEffect("containers outside of the stack are reached through a common network"),
-    ),
+    ("external_links", Read),
     ("extra_hosts", Read),
     ("dns", Read),
     ("dns_search", Read),
     ("dns_opt", Read),
     ("hostname", Read),
-    ("domainname", NoEffect("write the whole name in hostname")),
-    (
-        "mac_address",
-        NoEffect("the engine chooses the address of each container"),
-    ),
+    ("domainname", Read),
+    ("mac_address", Read),
     ("secrets", Read),
     ("configs", Read),
     ("credential_spec", NoEffect("it is for Windows")),
@@ -108,14 +102,8 @@ pub(in super::super) const SERVICE: Keys = &[
     ("cpu_shares", NoEffect("set deploy.resources.limits.cpus")),
     ("cpu_quota", Read),
     ("cpu_period", Read),
-    (
-        "cpu_rt_period",
-        NoEffect("containers have no real-time CPU time"),
-    ),
-    (
-        "cpu_rt_runtime",
-        NoEffect("containers have no real-time CPU time"),
-    ),
+    ("cpu_rt_period", Read),
+    ("cpu_rt_runtime", Read),
     (
         "cpuset",
         Restricts {
@@ -145,7 +133,7 @@ pub(in super::super) const SERVICE: Keys = &[
             instead: "the size of a container's own files is not limited",
         },
     ),
-    ("uts", NoEffect("each container has its own host name")),
+    ("uts", Read),
     ("annotations", NoEffect("use labels")),
     ("scale", Read),
     ("container_name", Read),
@@ -169,10 +157,7 @@ pub(in super::super) const SERVICE: Keys = &[
         "provider",
         Unsupported("muster runs containers only; run the provider yourself"),
     ),
-    (
-        "volumes_from",
-        Unsupported("name the volumes in both services instead"),
-    ),
+    ("volumes_from", Read),
     (
         "pre_start",
         Unsupported("muster has no hooks; run the command in the image's entrypoint"),
