@@ -158,7 +158,7 @@ pub fn services_with(
             })
             .collect();
         if is_labelled(&&service.spec) {
-            rules.extend(traefik::rules(&service.spec.labels, &middlewares, settings));
+            rules.extend(traefik::rules(&service.spec, &middlewares, settings));
         }
         find_authenticators(&mut rules, |name| Some(state.service_named(name)?.id));
         remove_identity_headers(&mut rules);

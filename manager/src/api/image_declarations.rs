@@ -9,7 +9,10 @@ use std::sync::Arc;
 
 use muster_proto::v1::{ImageDeclarations, volume_request::Request};
 use muster_types::{
-    container::ContainerSpec, health::HealthPolicy, registry::RegistryCredentials,
+    container::ContainerSpec,
+    health::HealthPolicy,
+    project_containers::{IMAGE_PORTS_LABEL, PortRange},
+    registry::RegistryCredentials,
     service::ServiceSpec,
 };
 use tonic::Status;
@@ -88,6 +91,7 @@ impl ImageInspector {
             }
             Some(problem) => Err(Status::failed_precondition(problem)),
             None => {
+                record_ports(spec, with_same_image, declared.as_ref());
                 keep_volumes(spec, before, declared);
                 Ok(warning)
             }
@@ -140,9 +144,30 @@ impl ImageInspector {
         // Without a pin, the nodes may have different images.
         reported.reduce(|mut merged, next| {
             merged.volumes.extend(next.volumes);
+            merged.exposed_ports.extend(next.exposed_ports);
             merged.has_health_check &= next.has_health_check;
             merged
         })
+    }
+}
+
+/// Records the ports that the image exposes, because a proxy on another node cannot inspect the image. If the image
+/// cannot be read, the ports of the earlier spec with the same image stay.
+fn record_ports(
+    spec: &mut ServiceSpec,
+    with_same_image: Option<&ServiceSpec>,
+    declared: Option<&ImageDeclarations>,
+) {
+    let ports = match declared {
+        Some(declared) => {
+            let ports = declared.exposed_ports.iter().map(String::as_str);
+            PortRange::label(ports.filter_map(PortRange::parse).collect())
+        }
+        None => with_same_image.and_then(|before| before.labels.get(IMAGE_PORTS_LABEL).cloned()),
+    };
+    spec.labels.remove(IMAGE_PORTS_LABEL);
+    if let Some(ports) = ports {
+        spec.labels.insert(IMAGE_PORTS_LABEL.to_owned(), ports);
     }
 }
 

@@ -78,6 +78,7 @@ impl ImageStore for Docker {
             let config = held.inspected.config.unwrap_or_default();
             return Ok(ImageDeclarations {
                 volumes: config.volumes.unwrap_or_default(),
+                exposed_ports: config.exposed_ports.unwrap_or_default(),
                 has_health_check: config
                     .healthcheck
                     .and_then(super::inspect::health)

@@ -194,12 +194,13 @@ pub(super) fn held(images: &Store, spec: &ContainerSpec) -> Option<Image> {
     images.find(&engine_tag(&pin.to_string()))
 }
 
-/// Returns the volumes that an image's configuration declares, and whether it has a health check.
+/// Returns the volumes and ports that an image's configuration declares, and whether it has a health check.
 #[must_use]
 pub fn declarations(config: super::ImageConfig) -> ImageDeclarations {
     ImageDeclarations {
         has_health_check: config.healthcheck.as_ref().and_then(health).is_some(),
         volumes: config.volumes,
+        exposed_ports: config.exposed_ports,
     }
 }
 

@@ -6,6 +6,8 @@
 //! A *project mount* is a bind mount whose source belongs to the project on the caller's machine, such as `./data`,
 //! and not to the nodes. This module only lists project mounts. The caller decides where their data lives.
 
+mod labels;
+
 use std::path::{Component, Path, PathBuf};
 
 use muster_types::{
@@ -36,10 +38,10 @@ impl Project {
     /// Applies the rules of Compose to each service, and lists the project mounts in the stack.
     pub(super) fn follow_compose(&self, stack: &mut Stack, findings: &mut Findings) {
         let built_images = built_images(stack);
-        let has_only_jobs = stack
+        let has_own_proxy = stack
             .services
             .values()
-            .all(|service| service.spec.mode.is_job());
+            .any(|service| labels::is_proxy(&service.spec));
         for (key, service) in &mut stack.services {
             let Some(node) = self.service(key) else {
                 continue;
@@ -48,8 +50,8 @@ impl Project {
             service.has_replicas = true;
             service.spec.task.has_compose_semantics = !service.spec.mode.is_job();
             // `has_compose_semantics` also shows that `muster up` has deployed a project. It is never set for a
-            // job, so a project that has only jobs needs a label instead.
-            if has_only_jobs {
+            // job, so a job needs a label instead.
+            if service.spec.mode.is_job() {
                 let labels = &mut service.spec.labels;
                 labels.insert(PROJECT_LABEL.to_owned(), "true".to_owned());
             }
@@ -60,6 +62,10 @@ impl Project {
 
             let spec = &mut service.spec;
             add_container_alias(spec, &container_name(&stack.name, key, node));
+            labels::label_identity(spec, key, node, findings);
+            if !has_own_proxy {
+                labels::copy_traefik_labels(spec);
+            }
             let mut project_mounts = self.project_mounts(key, node);
             project_mounts.retain(|mount| !is_path_on_nodes(spec, &mount.path));
             keep_data(spec, &project_mounts);

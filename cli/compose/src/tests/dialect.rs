@@ -107,6 +107,30 @@ fn the_files_and_the_name_are_found_as_compose_finds_them() {
 }
 
 #[test]
+fn the_container_name_and_exposed_ports_are_labels_of_the_service() {
+    let stack = up("services:
+  web.v2: {image: 'web:1', container_name: my-web, expose: [80, '53/udp', 81-82]}
+  job: {image: 'web:1', deploy: {mode: replicated-job}}");
+    let web = &stack.services["web.v2"].spec;
+    assert_eq!(web.labels["muster.container_name"], "my-web");
+    assert_eq!(web.labels["muster.expose"], "80-82/tcp,53/udp");
+    assert_eq!(web.labels["muster.service_key"], "web.v2");
+    let mut of_container = web.task.container.labels.keys();
+    assert!(!of_container.any(|key| key.contains("compose") || key.contains("muster")));
+    assert!(stack.services["job"].spec.is_of_project());
+}
+
+#[test]
+fn traefiks_labels_give_routes_unless_the_project_has_its_own_proxy() {
+    let file = "services:\n  web: {image: 'web:1', labels: [traefik.enable=true]}\n";
+    assert!(up(file).services["web"].spec.enables_traefik());
+
+    let proxy = "  proxy: {image: 'proxy:1', ports: ['80:80'], volumes: ['/var/run/docker.sock:/docker.sock']}";
+    let (stack, _) = load(&FakeInputs::of(&format!("{file}{proxy}")), &[], None);
+    assert!(!stack.services["web"].spec.enables_traefik());
+}
+
+#[test]
 fn defaults_and_names_are_those_of_compose() {
     let stack = up(r#"
 version: "3.8"

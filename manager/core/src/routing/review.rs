@@ -49,7 +49,7 @@ impl RuleSet {
         let services = specs.iter().map(|spec| {
             let mut rules: Vec<_> = spec.endpoint.routes.iter().map(RouteRule::from).collect();
             if settings.traefik_labels && spec.enables_traefik() {
-                rules.extend(traefik::rules(&spec.labels, &middlewares, settings));
+                rules.extend(traefik::rules(spec, &middlewares, settings));
             }
             find_authenticators(&mut rules, |name| {
                 names.contains(name).then_some(ServiceId::from_bits(0))
@@ -264,6 +264,7 @@ fn routing_part(spec: &ServiceSpec) -> impl PartialEq + Default {
         &spec.endpoint.routes[..],
         labels_of(&spec.labels),
         labels_of(&spec.task.container.labels),
+        spec.enables_traefik().then(|| spec.exposed_ports()),
     )
 }
 
@@ -349,6 +350,12 @@ fn unread_labels(spec: &ServiceSpec) -> Option<String> {
             .any(|key| key.starts_with("traefik.") && key.ends_with(".frontend.rule"))
     {
         "convert them from Traefik 1 to Traefik 3"
+    } else if spec.is_of_project() {
+        // `muster up` copies the labels of the containers to the service, except in these cases.
+        has_router(&spec.task.container.labels).then_some(
+            "`muster up` reads them unless the service has Traefik's labels below deploy.labels, or a service of \
+             the project mounts Docker's socket and publishes a port; remove those, and run `muster up`",
+        )?
     } else {
         has_router(&spec.task.container.labels)
             .then_some("move them from its containers to deploy.labels")?

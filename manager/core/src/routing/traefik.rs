@@ -7,6 +7,7 @@ mod rule;
 use std::collections::BTreeMap;
 
 use muster_types::{
+    endpoint::Protocol,
     parse::{self, QuotedInput},
     route::{
         BackendProtocol, TlsMode,
@@ -143,11 +144,21 @@ impl Middlewares {
     }
 }
 
+/// Returns the port for routers whose labels name none. Traefik takes the lowest port that a container exposes, and
+/// has no default for a service of Swarm.
+fn default_port(spec: &ServiceSpec) -> Option<u16> {
+    let ports = spec.exposed_ports();
+    let lowest = ports.iter().find(|range| range.protocol == Protocol::Tcp)?;
+    spec.is_of_project().then_some(lowest.first)
+}
+
 pub(super) fn rules(
-    labels: &Labels,
+    spec: &ServiceSpec,
     middlewares: &Middlewares,
     settings: &RoutingSettings,
 ) -> Vec<RouteRule> {
+    let labels = &spec.labels;
+    let port = default_port(spec).unwrap_or_default();
     let routers = objects(labels, "routers");
     let services = objects(labels, "services");
     let mut rules = Vec::new();
@@ -176,6 +187,7 @@ pub(super) fn rules(
         let text = router.get("rule").copied().unwrap_or_default();
         let mut base = RouteRule {
             priority: i64::try_from(text.len()).unwrap_or_default(),
+            port,
             ..RouteRule::default()
         };
         let (matchers, rule_error) = rule::parse(text);
@@ -341,6 +353,7 @@ fn read_service(
     rule: &mut RouteRule,
 ) -> Result<(), String> {
     const NO_PORT: &str = "it needs one label traefik.http.services.NAME.loadbalancer.server.port";
+    let no_options = Options::new();
     let service = match router.get("service") {
         Some(name) => services.get(&local_name(name)).ok_or_else(|| {
             format!(
@@ -348,6 +361,7 @@ fn read_service(
                 QuotedInput(name)
             )
         })?,
+        None if services.is_empty() => &no_options,
         None => services
             .values()
             .next()
@@ -395,11 +409,33 @@ mod tests {
             .collect();
         let defined = objects(&labels, "middlewares").into_iter();
         let read = defined.map(|(name, options)| (name, middleware::read(&options, |_| None)));
+        let middlewares = Middlewares(read.collect());
+        let mut spec = ServiceSpec::new("web", "app:1");
+        spec.labels = labels;
         rules(
-            &labels,
-            &Middlewares(read.collect()),
+            &spec,
+            &middlewares,
             &RoutingSettings::default().with_labels(),
         )
+    }
+
+    #[test]
+    fn a_router_of_a_project_defaults_to_the_lowest_exposed_port() {
+        let mut spec = ServiceSpec::new("web", "app:1");
+        for (key, value) in [
+            ("traefik.http.routers.r.rule", "Host(`a.test`)"),
+            ("muster.expose", "8080/tcp,53/udp"),
+            ("muster.image_ports", "3000/tcp"),
+        ] {
+            spec.labels.insert(key.to_owned(), value.to_owned());
+        }
+        let middlewares = Middlewares(BTreeMap::new());
+        let settings = RoutingSettings::default().with_labels();
+        assert!(rules(&spec, &middlewares, &settings)[0].closed.is_some());
+
+        spec.task.has_compose_semantics = true;
+        let rule = rules(&spec, &middlewares, &settings).remove(0);
+        assert_eq!((rule.port, rule.closed), (3000, None));
     }
 
     #[test]
