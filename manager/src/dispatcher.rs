@@ -14,6 +14,7 @@ mod hello;
 pub(crate) mod log_streams;
 mod outbox;
 mod placeholders;
+mod projects;
 mod registry_credentials;
 pub mod reports;
 pub(crate) mod route_table;
@@ -137,6 +138,15 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<v1::FetchCleanupResponse>, Status> {
         let node = muster_ca::peer(&request)?.node_id;
         let fetched = cleanup::fetch(self, node, request.into_inner());
+        fetched.await.map(Response::new)
+    }
+
+    async fn fetch_projects(
+        &self,
+        request: Request<v1::FetchProjectsRequest>,
+    ) -> Result<Response<v1::FetchProjectsResponse>, Status> {
+        let node = muster_ca::peer(&request)?.node_id;
+        let fetched = projects::fetch(self, node, request.into_inner());
         fetched.await.map(Response::new)
     }
 }

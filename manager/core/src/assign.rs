@@ -5,6 +5,7 @@
 //! sees differently so that the changes it marks are those that are sent.
 
 pub mod networks;
+pub mod projects;
 
 use crate::{
     services::{

@@ -64,6 +64,7 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (DISPATCHER, "FetchFile", Audience::Nodes),
     (DISPATCHER, "FetchLogin", Audience::Nodes),
     (DISPATCHER, "FetchCleanup", Audience::Nodes),
+    (DISPATCHER, "FetchProjects", Audience::Nodes),
     (MEMBERSHIP, "Join", Audience::Newcomers),
     (MEMBERSHIP, "Renew", Audience::Renewers),
     (MEMBERSHIP, "Depart", Audience::Nodes),

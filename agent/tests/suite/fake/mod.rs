@@ -397,6 +397,13 @@ impl Dispatcher for Service {
     ) -> Result<Response<v1::FetchCleanupResponse>, Status> {
         Err(Status::unimplemented("this manager has no specs"))
     }
+
+    async fn fetch_projects(
+        &self,
+        _request: Request<v1::FetchProjectsRequest>,
+    ) -> Result<Response<v1::FetchProjectsResponse>, Status> {
+        Err(Status::unimplemented("this manager has no specs"))
+    }
 }
 
 async fn serve(

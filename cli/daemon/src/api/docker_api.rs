@@ -1,5 +1,6 @@
 //! Serves Docker's API on the sockets of [`crate::transport::api_sockets`].
 
+mod projects;
 #[cfg(test)]
 mod tests;
 
@@ -16,10 +17,13 @@ use muster_types::{
     id::{RequestId, TaskId},
     lock::MutexExt,
     node::Role,
+    project_containers::ProjectView,
 };
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, transport::Channel};
 
+use self::projects::ProjectFollower;
 use crate::{
     api::{
         local_user,
@@ -39,6 +43,7 @@ struct ThisDaemon {
     /// By the user id of the client.
     channels: std::sync::Mutex<std::collections::BTreeMap<u32, Channel>>,
     metrics: Exporter,
+    projects: Arc<ProjectFollower>,
 }
 
 #[async_trait]
@@ -130,6 +135,10 @@ impl Daemon for ThisDaemon {
         })
     }
 
+    async fn projects(&self) -> watch::Receiver<Arc<ProjectView>> {
+        self.projects.subscribe().await
+    }
+
     fn is_locked(&self) -> bool {
         self.host.is_locked()
     }
@@ -177,10 +186,19 @@ pub(crate) fn start(
     shutdown: &CancellationToken,
 ) -> anyhow::Result<TaskTracker> {
     let tasks = TaskTracker::new();
+    let projects = Arc::new(ProjectFollower::new(Arc::clone(host)));
     let daemon: Arc<dyn Daemon> = Arc::new(ThisDaemon {
         host: Arc::clone(host),
         channels: Default::default(),
         metrics: metrics::start(host, &tasks, shutdown)?,
+        projects: Arc::clone(&projects),
+    });
+    let stopping = shutdown.clone();
+    tasks.spawn(async move {
+        tokio::select! {
+            () = stopping.cancelled() => {}
+            () = projects.run() => {}
+        }
     });
     for (listener, access) in sockets {
         let incoming = listener.listener()?;
