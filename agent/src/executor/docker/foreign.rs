@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use bollard::{
     Docker as Client,
     models::{
-        ContainerInspectResponse, EndpointSettings, NetworkConnectRequest, NetworkDisconnectRequest,
+        ContainerInspectResponse, ContainerStateStatusEnum, EndpointSettings,
+        NetworkConnectRequest, NetworkDisconnectRequest,
     },
 };
 use muster_types::{
@@ -190,6 +191,8 @@ fn rejection(found: &ContainerInspectResponse, name: &str, is_task: bool) -> Opt
     }
     let host = found.host_config.as_ref();
     let mode = host.and_then(|host| host.network_mode.as_deref());
+    let status = found.state.as_ref().and_then(|state| state.status.as_ref());
+    let awaits_first_start = status == Some(&ContainerStateStatusEnum::CREATED);
     match mode.unwrap_or_default() {
         "host" => Some(format!(
             "container {name} uses the network of its host; start it without --network host"
@@ -200,7 +203,7 @@ fn rejection(found: &ContainerInspectResponse, name: &str, is_task: bool) -> Opt
         shared if shared.starts_with("container:") => Some(format!(
             "container {name} shares the network of another container; connect that one instead"
         )),
-        _ if process(found).is_none() => Some(format!(
+        _ if process(found).is_none() && !awaits_first_start => Some(format!(
             "container {name} does not run; start it with `docker start {name}` first"
         )),
         _ => None,

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
 };
@@ -111,6 +111,10 @@ impl Containers {
         }
         let mut description = found.container;
         description.aliases = aliases;
+        // Docker's API makes a gateway the first DNS server of a new container. It must not forward to itself.
+        description
+            .name_servers
+            .retain(|server| !self.is_gateway(*server));
         let request = v1::AttachContainerRequest {
             network: network.clone(),
             container: Some((&description).into()),
@@ -135,6 +139,13 @@ impl Containers {
                 || "the managers did not notify this node of it; try again".to_owned()
             )
         ))
+    }
+
+    fn is_gateway(&self, address: IpAddr) -> bool {
+        let networks = self.agent.networks();
+        let wanted = networks.borrow();
+        let mut joined = wanted.view.networks.iter();
+        joined.any(|network| address == network.gateway)
     }
 
     pub(crate) async fn disconnect(
@@ -224,7 +235,10 @@ impl Containers {
     async fn settle(&self, network: &NodeNetwork, other: &AttachedContainer) -> anyhow::Result<()> {
         let id = &other.container.id;
         let UnmanagedContainer {
-            process, addresses, ..
+            process,
+            addresses,
+            rejection,
+            ..
         } = match self.executor.foreign(id).await {
             Err(ExecutorError::Gone) => {
                 tracing::info!(
@@ -236,7 +250,9 @@ impl Containers {
             }
             found => found?,
         };
-        if process.is_none() || addresses.get(&network.id) == Some(&other.address) {
+        // A container that has never run can be connected, so it has its network from the start.
+        let has_stopped = process.is_none() && rejection.is_some();
+        if has_stopped || addresses.get(&network.id) == Some(&other.address) {
             return Ok(());
         }
         if let Some(obstacle) = self.agent.obstacle(network) {

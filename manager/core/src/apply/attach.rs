@@ -14,6 +14,21 @@ use crate::{
     state::{State, addresses::attachment_of},
 };
 
+/// Rejects a container for a network that takes none. [`attach`] rejects a missing network or node.
+pub(super) fn check_attachable(
+    state: &State,
+    network: NetworkId,
+    node: NodeId,
+    joins_project: bool,
+) -> Result<(), Rejection> {
+    match state.network(network) {
+        Some(known) if !known.spec.attachable && !joins_project && state.node(node).is_some() => {
+            Err(Rejection::NotAttachable(known.spec.name.clone()))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Gives the container an address, and its node a gateway if it has none. A repetition keeps both and
 /// replaces the aliases.
 pub(super) fn attach(
@@ -29,9 +44,6 @@ pub(super) fn attach(
         .network(network)
         .ok_or(Rejection::NoSuchNetwork(network))?;
     state.node(node).ok_or(Rejection::NoSuchNode(node))?;
-    if !known.spec.attachable {
-        return Err(Rejection::NotAttachable(known.spec.name.clone()));
-    }
     check_names(state, known, node, container)?;
     let mut changed = known.clone();
     changed.version = stamp.version();

@@ -519,6 +519,7 @@ fn attachment() -> impl Strategy<Value = Command> {
             network,
             node,
             task_id: TaskId::from_bits(task),
+            joins_project: false,
             container: Box::new(ForeignContainer {
                 name: format!("service-{container}"),
                 aliases: vec![id.clone()],

@@ -326,6 +326,7 @@ fn attachment(world: &mut World, verb: &str, network: &str, options: &[&str]) ->
         network,
         node,
         task_id: TaskId::from_bits(u128::from(world.entries()) << 64),
+        joins_project: false,
         container: Box::new(ForeignContainer {
             id: container.clone(),
             name: container.clone(),

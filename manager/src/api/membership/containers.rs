@@ -1,7 +1,7 @@
 //! Addresses for containers that were started without Muster. The node that runs them requests them.
 
 use muster_ca::PeerIdentity;
-use muster_core::{command::Command, rejection::Rejection};
+use muster_core::{assign::projects, command::Command, rejection::Rejection};
 use muster_proto::v1;
 use muster_types::{
     id::{NetworkId, TaskId},
@@ -30,11 +30,16 @@ impl Membership {
             .replica
             .read(|state| lookup::network(state, &request.network).map(|network| network.id))?;
         let id = container.id.clone();
+        let joins_project = self
+            .handle
+            .replica
+            .read(|state| projects::opens_network(state, network, node));
         let command = Command::AttachContainer {
             network,
             node,
             task_id: TaskId::from_bits(self.handle.platform.random.wide_bits()),
             container: Box::new(container),
+            joins_project,
         };
         self.propose(command).await?;
         let address = self.handle.replica.read(|state| {
