@@ -8,7 +8,9 @@ use muster_proto::v1;
 use muster_types::{
     id::{NodeId, TaskId},
     node::Role,
+    project_containers::ProjectView,
 };
+use tokio::sync::watch;
 use tonic::{Status, transport::Channel};
 
 /// The container engine of this host.
@@ -55,6 +57,10 @@ pub trait Daemon: fmt::Debug + Send + Sync + 'static {
 
     /// Returns this host's part in its cluster, without querying other nodes. `None` if it is in no cluster.
     fn membership(&self) -> Option<Membership>;
+
+    /// Returns this node's view of the Compose projects. It is the last known one while no leader responds, and empty
+    /// on a host that is in no cluster.
+    async fn projects(&self) -> watch::Receiver<Arc<ProjectView>>;
 
     /// Returns true while this host's manager waits for its unlock key.
     fn is_locked(&self) -> bool;

@@ -1,8 +1,8 @@
 //! Events of the cluster and of this host, as one stream.
 //!
 //! Events of the cluster come from this host's manager, which has those of all hosts. Events of containers
-//! come from the engine, which knows only this host. Docker Engine's own swarm is left out. A worker
-//! has no manager, and shows only the latter.
+//! come from the engine and from this node's view of the projects. Docker Engine's own swarm is left out. A worker
+//! has no manager, and shows only the events of containers.
 
 mod cluster;
 mod embedded;
@@ -10,6 +10,7 @@ mod host;
 mod message;
 mod order;
 pub(crate) mod period;
+mod projects;
 #[cfg(test)]
 mod tests;
 
@@ -54,7 +55,7 @@ pub(crate) async fn stream(api: &Api, call: &Call) -> Outcome {
         None
     };
     let of_host = if wants("local") {
-        host::events(api, call, period, &filters).await
+        projects::events(api, call, period, &filters).await
     } else {
         None
     };

@@ -54,6 +54,13 @@ impl Filters {
         filters.map(|(name, values)| (name.as_str(), values.iter().map(String::as_str).collect()))
     }
 
+    /// Returns all filters except those with these names.
+    pub(crate) fn without(&self, names: &[&str]) -> Self {
+        let mut filters = self.0.clone();
+        filters.retain(|name, _| !names.contains(&name.as_str()));
+        Self(filters)
+    }
+
     /// Returns the values of a filter. Empty if there is none.
     pub(crate) fn values(&self, name: &str) -> &[String] {
         self.0.get(name).map(Vec::as_slice).unwrap_or_default()

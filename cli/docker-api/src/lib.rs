@@ -23,6 +23,7 @@ mod logs;
 mod metrics;
 mod networks;
 mod nodes;
+mod projects;
 mod redaction;
 mod reference;
 mod removal;

@@ -36,6 +36,7 @@ use crate::{
     daemon::Engine,
     error::ApiError,
     filters::Filters,
+    projects,
     removal::when_tasks_have_stopped,
     response::{self, Outcome},
 };
@@ -76,6 +77,8 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
             let mut shown = shown::network(network);
             if let Some(member) = api.daemon.membership() {
                 shown["Containers"] = usage::containers(&state, network, member.node_id);
+                let view = projects::view(api).await;
+                projects::shape::rename_members(&view, &mut shown["Containers"]);
             }
             shown["Peers"] = usage::peers(&state, network).into();
             if is_verbose {
@@ -88,6 +91,9 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
             response::ok(&shown)
         }
         (NetworkMatch::OnWorker { shown, engine_id }, _) => {
+            if api.daemon.engine().await == Engine::Embedded {
+                return response::ok(&shown);
+            }
             let (_, text) = host::call_engine(
                 api,
                 Method::GET,
@@ -98,6 +104,8 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
             let whole: Value = serde_json::from_slice(&text).unwrap_or_default();
             let mut shown = shown;
             shown["Containers"] = whole["Containers"].clone();
+            let view = projects::view(api).await;
+            projects::shape::rename_members(&view, &mut shown["Containers"]);
             response::ok(&shown)
         }
         (NetworkMatch::OfHost(shown), _) => match api.daemon.engine().await {
@@ -244,6 +252,15 @@ impl Endpoint {
             ))),
         }
     }
+}
+
+/// Returns the aliases in the settings of a new container for a network of the cluster.
+pub(crate) fn aliases_of(settings: Value) -> Result<Vec<String>, ApiError> {
+    let endpoint: Option<Endpoint> = serde_json::from_value(settings)
+        .map_err(|error| ApiError::malformed(format!("invalid JSON: {error}")))?;
+    let endpoint = endpoint.unwrap_or_default();
+    endpoint.check()?;
+    Ok(endpoint.aliases)
 }
 
 pub(crate) async fn connect(api: &Api, call: &Call, id: &str) -> Outcome {

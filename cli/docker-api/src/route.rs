@@ -9,9 +9,9 @@ use crate::{
     api::{Access, Api},
     body,
     call::Call,
-    distribution, engine,
+    distribution,
     error::{ApiError, no_such_page},
-    events, files, logs, metrics, networks, nodes,
+    events, files, logs, metrics, networks, nodes, projects,
     response::Outcome,
     services, swarm, system, tasks,
 };
@@ -36,7 +36,7 @@ pub(crate) async fn handle(api: &Api, request: Request<Incoming>) -> Outcome {
 
 async fn respond(api: &Api, mut call: Call, request: Request<Incoming>) -> Outcome {
     if begins_with(&call, &OF_ENGINE) {
-        return engine::handle(api, call, request).await;
+        return projects::handle(api, call, request).await;
     }
     call.body = body::read(request.into_body()).await?;
     let outcome = of_cluster(api, &call).await;

@@ -227,7 +227,11 @@ fn dispatch(
             node,
             task_id,
             container,
-        } => attach::attach(state, stamp, *network, *node, *task_id, container, touched)?,
+            joins_project,
+        } => {
+            attach::check_attachable(state, *network, *node, *joins_project)?;
+            attach::attach(state, stamp, *network, *node, *task_id, container, touched)?
+        }
         Command::DetachContainer {
             network,
             node,

@@ -136,6 +136,9 @@ pub enum Command {
         node: NodeId,
         task_id: TaskId,
         container: Box<ForeignContainer>,
+        /// The network is not attachable, but takes the container because a project runs in it on this node.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        joins_project: bool,
     },
     /// Frees the container's address. `container` is the engine's id.
     DetachContainer {

@@ -47,6 +47,7 @@ pub mod privileges;
 pub mod problem;
 pub mod progress;
 pub mod project;
+pub mod project_containers;
 pub mod quorum;
 pub mod registry;
 pub mod resources;

@@ -20,7 +20,7 @@ pub const SOURCE_LABEL: &str = "muster.source";
 /// Label of a volume that began with files of the project, and gets their changes. Its value is `file` or `directory`.
 pub const FILES_LABEL: &str = "muster.takes_files";
 
-/// Label of the jobs of a project that has only jobs. Nothing else shows that `muster up` has deployed them.
+/// Label of the jobs of a project. Nothing else shows that `muster up` has deployed them.
 pub const PROJECT_LABEL: &str = "muster.project";
 
 /// Label of a service that says what becomes of the data in its volumes without a name, including those that its image
@@ -129,8 +129,8 @@ impl Mount {
 }
 
 impl ServiceSpec {
-    /// Returns whether `muster up` has deployed the service. It is false for the jobs of a project that also has other
-    /// services.
+    /// Returns whether `muster up` has deployed the service. Version 0.3 marked a job only if its project had no
+    /// other services.
     #[must_use]
     pub fn is_of_project(&self) -> bool {
         self.task.has_compose_semantics || self.labels.contains_key(PROJECT_LABEL)

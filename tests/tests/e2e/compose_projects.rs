@@ -1,5 +1,6 @@
 //! `muster up` and `muster down`, from a laptop and on a node.
 
+mod api;
 mod commands;
 mod includes;
 mod peers;

@@ -76,7 +76,7 @@ fn attribute<'a>(event: &'a v1::HostEvent, name: &str) -> &'a str {
     event.attributes.get(name).map_or("", String::as_str)
 }
 
-fn passes(filters: &Filters, event: &v1::HostEvent) -> bool {
+pub(super) fn passes(filters: &Filters, event: &v1::HostEvent) -> bool {
     let image = attribute(event, "image");
     let is_named =
         |wanted: &str| event.id.starts_with(wanted) || attribute(event, "name").starts_with(wanted);
@@ -94,7 +94,7 @@ fn passes(filters: &Filters, event: &v1::HostEvent) -> bool {
         && filters.passes_labels("label", &event.attributes)
 }
 
-fn line(event: &v1::HostEvent) -> Bytes {
+pub(super) fn line(event: &v1::HostEvent) -> Bytes {
     // Older clients read the first three fields.
     let message = json!({
         "status": event.action,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::BodyExt;
 use muster_docker::network::{DRIVER, HOST, SCOPE};
-use muster_types::id::NetworkId;
+use muster_types::{id::NetworkId, project_containers::JoinedNetwork};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -15,6 +15,7 @@ use crate::{
     daemon::Engine,
     engine::docker,
     error::ApiError,
+    projects,
     response::{self, ApiResponse, JSON, Outcome},
 };
 
@@ -27,7 +28,16 @@ const LIST_MAX: Duration = Duration::from_secs(5);
 /// Returns the engine's networks. `filters` is for Docker Engine.
 pub(super) async fn networks(api: &Api, filters: &Value) -> Result<Vec<Value>, ApiError> {
     if api.daemon.engine().await == Engine::Embedded {
-        return Ok(vec![embedded("bridge"), embedded(HOST)]);
+        let mut networks = vec![embedded("bridge"), embedded(HOST)];
+        if filters["dangling"][0] != "true" {
+            let view = projects::view(api).await;
+            networks.extend(
+                view.networks
+                    .iter()
+                    .map(|(id, network)| joined(*id, network)),
+            );
+        }
+        return Ok(networks);
     }
     let query: String = form_urlencoded::byte_serialize(filters.to_string().as_bytes()).collect();
     let path = format!("/networks?filters={query}");
@@ -67,6 +77,18 @@ fn embedded(name: &str) -> Value {
         "Options": {},
         "Labels": {},
     })
+}
+
+/// Returns the embedded engine's part in a network of the cluster, in the form that Docker Engine has for its own.
+fn joined(id: NetworkId, network: &JoinedNetwork) -> Value {
+    let mut shown = embedded("bridge");
+    shown["Name"] = format!("{}.{id}", network.name).into();
+    shown["Id"] = id.to_string().into();
+    shown["Internal"] = network.internal.into();
+    shown["IPAM"]["Config"] =
+        json!([{"Subnet": network.subnet.to_string(), "Gateway": network.gateway.to_string()}]);
+    shown["Labels"][OF_CLUSTER] = id.to_string().into();
+    shown
 }
 
 /// Returns the network that services name to be in the network of their nodes. The docker command requests

@@ -38,12 +38,12 @@ fn waits_for_last_manager(command: &Command) -> bool {
         Command::Stack(command) => release_parts(command).iter().any(is_new_part),
         Command::Access(command) => matches!(**command, AccessCommand::ConfirmToken { .. }),
         Command::Volumes(command) => is_new_volume_command(command),
+        Command::AttachContainer { joins_project, .. } => *joins_project,
         Command::CreateCluster { .. }
         | Command::SetUnlockKey(_)
         | Command::RollbackService { .. }
         | Command::RemoveService { .. }
         | Command::RemoveNetwork { .. }
-        | Command::AttachContainer { .. }
         | Command::DetachContainer { .. }
         | Command::CreateFile { .. }
         | Command::UpdateFile { .. }

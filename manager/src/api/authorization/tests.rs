@@ -168,6 +168,7 @@ fn each_method_lists_its_allowed_callers() {
         Dispatcher/FetchCleanup: new worker, new manager, worker, demoted, manager
         Dispatcher/FetchFile: new worker, new manager, worker, demoted, manager
         Dispatcher/FetchLogin: new worker, new manager, worker, demoted, manager
+        Dispatcher/FetchProjects: new worker, new manager, worker, demoted, manager
         Dispatcher/Session: new worker, new manager, worker, demoted, manager
         Doctor/Examine: local
         Events/NoteExec: new worker, new manager, worker, demoted, manager

@@ -14,24 +14,18 @@ use crate::{
     response::{self, Outcome},
 };
 
+/// The remaining filters and the limit apply after the conversion in [`crate::projects`].
 const KNOWN: &[&str] = &[
     "id",
-    "name",
-    "label",
     "status",
     "exited",
     "ancestor",
-    "network",
     "volume",
-    "health",
     "is-task",
     "before",
     "since",
-    "publish",
-    "expose",
     "isolation",
 ];
-const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 
 /// Returns the containers of this node's tasks, newest first.
 pub(super) async fn all(api: &Api, with_sizes: bool) -> Result<Vec<v1::HostContainer>, ApiError> {
@@ -86,22 +80,7 @@ pub(super) fn not_running(container: &v1::HostContainer) -> ApiError {
 
 pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, KNOWN)?;
-    if let Some(other) = filters
-        .values("health")
-        .iter()
-        .find(|value| !HEALTH.contains(&value.as_str()))
-    {
-        return Err(ApiError::malformed(format!(
-            "invalid filter 'health={other}'; write one of {}",
-            HEALTH.join(", ")
-        )));
-    }
-    let limit = match call.value("limit").unwrap_or_default() {
-        "" | "0" | "-1" => None,
-        _ => Some(call.number::<usize>("limit")?),
-    };
     let shows_exited = call.flag("all")
-        || limit.is_some()
         || !filters.values("status").is_empty()
         || !filters.values("exited").is_empty();
     let containers = all(api, call.flag("size")).await?;
@@ -117,7 +96,6 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
     let wanted = containers.iter().take(end).skip(first).filter(|container| {
         (shows_exited || container.process.is_some()) && passes(&filters, container)
     });
-    let wanted = wanted.take(limit.unwrap_or(usize::MAX));
     let shown: Vec<Value> = wanted.map(shape::listed).collect();
     response::ok(&shown)
 }
@@ -170,15 +148,6 @@ pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
     response::ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": bytes}))
 }
 
-/// Returns whether a filter like `80`, `53/udp` or `8000-8080/tcp` names the port.
-fn is_port(wanted: &str, number: u32, protocol: &str) -> bool {
-    let (range, wanted_protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
-    let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let range = first.parse().ok().zip(last.parse().ok());
-    wanted_protocol == protocol
-        && range.is_some_and(|(first, last)| (first..=last).contains(&number))
-}
-
 fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
     let exit = container.exit.as_ref().map(|exit| exit.code.to_string());
     let id_of = |image: &str| {
@@ -189,7 +158,6 @@ fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
             .starts_with(image)
     };
     filters.passes("id", |id| container.id.starts_with(id))
-        && filters.passes("name", |name| is_named(&container.name, name))
         && filters.passes("status", |status| shape::state(container) == status)
         && filters.passes("exited", |code| exit.as_deref() == Some(code))
         && filters.passes("ancestor", |image| {
@@ -206,54 +174,12 @@ fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
                 || image == container.image_id
                 || (image.len() >= 12 && id_of(image))
         })
-        && filters.passes("network", |network| {
-            let mut interfaces = container.interfaces.iter();
-            interfaces.any(|other| other.network == network || other.network_id == network)
-        })
         && filters.passes("volume", |volume| {
             let mut mounts = container.mounts.iter();
             mounts.any(|mount| mount.name == volume || mount.target == volume)
         })
-        && filters.passes_labels("label", &container.labels)
-        && filters.passes("health", |wanted| {
-            wanted
-                == container
-                    .health
-                    .as_ref()
-                    .map_or("none", |health| &health.status)
-        })
         && filters.passes_flag("is-task", true)
         && filters.passes("isolation", |wanted| wanted == "default")
-        && filters.passes("publish", |wanted| {
-            container
-                .ports
-                .iter()
-                .any(|port| is_port(wanted, port.published, &port.protocol))
-        })
-        && filters.passes("expose", |wanted| {
-            container
-                .ports
-                .iter()
-                .any(|port| is_port(wanted, port.target, &port.protocol))
-        })
-}
-
-/// Clients name a part of the name, and mark its beginning with `^` or `^/`, and its end with `$`.
-fn is_named(name: &str, wanted: &str) -> bool {
-    let (wanted, from_start) = match wanted.strip_prefix('^') {
-        Some(rest) => (rest, true),
-        None => (wanted, false),
-    };
-    let (wanted, from_start) = match wanted.strip_prefix('/') {
-        Some(rest) => (rest, true),
-        None => (wanted, from_start),
-    };
-    match (from_start, wanted.strip_suffix('$')) {
-        (true, Some(whole)) => name == whole,
-        (true, None) => name.starts_with(wanted),
-        (false, Some(end)) => name.ends_with(end),
-        (false, None) => name.contains(wanted),
-    }
 }
 
 #[cfg(test)]
@@ -266,16 +192,6 @@ mod tests {
             name: name.to_owned(),
             hostname: hostname.to_owned(),
             ..v1::HostContainer::default()
-        }
-    }
-
-    #[test]
-    fn a_part_of_the_name_is_enough_unless_its_ends_are_marked() {
-        for wanted in ["web", "b.1", "^web", "/web.1", "^/web.1.x$", "x$"] {
-            assert!(is_named("web.1.x", wanted), "{wanted}");
-        }
-        for wanted in ["app", "^b", "/b", "^web$", "1$"] {
-            assert!(!is_named("web.1.x", wanted), "{wanted}");
         }
     }
 

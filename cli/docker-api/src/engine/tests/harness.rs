@@ -13,8 +13,11 @@ use hyper_util::rt::TokioIo;
 use muster_core::state::State;
 use muster_dial::docker::Connection;
 use muster_proto::v1;
-use muster_types::id::TaskId;
-use tokio::net::{UnixListener, UnixStream};
+use muster_types::{id::TaskId, project_containers::ProjectView};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    sync::watch,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{
     Status,
@@ -65,6 +68,10 @@ impl Daemon for Host {
 
     fn membership(&self) -> Option<Membership> {
         None
+    }
+
+    async fn projects(&self) -> watch::Receiver<Arc<ProjectView>> {
+        watch::channel(Arc::default()).1
     }
 
     fn is_locked(&self) -> bool {

@@ -154,6 +154,7 @@ async fn every_rpc_by_every_caller() {
         Dispatcher/FetchFile: new worker, new manager, worker, another worker, promoted, demoted, manager
         Dispatcher/FetchLogin: new worker, new manager, worker, another worker, promoted, demoted, manager
         Dispatcher/FetchCleanup: new worker, new manager, worker, another worker, promoted, demoted, manager
+        Dispatcher/FetchProjects: new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/Join: nobody, manager
         Membership/Renew: expired, new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/Depart: new worker, new manager, worker, another worker, promoted, demoted, manager
