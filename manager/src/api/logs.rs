@@ -6,6 +6,7 @@
 //! [`crate::dispatcher::log_streams`]), and nothing is dropped. A notice line reports each log that
 //! cannot be read. This module deliberately does not know the contents of a log line.
 
+mod earlier;
 mod merge;
 mod scope;
 mod source;
@@ -49,7 +50,7 @@ pub(crate) struct LogRelay {
     handle: Handle,
     debounce: Debouncer,
     stop: CancellationToken,
-    /// Existing tasks whose logs were opened, or left out because of [`TASKS_MAX`].
+    /// Existing tasks whose logs were opened, or left out on request or because of [`TASKS_MAX`].
     handled: BTreeSet<TaskId>,
     lines: Merge,
     next: RelayPhase,
@@ -122,8 +123,17 @@ impl LogRelay {
             tail,
             since,
             timestamps,
+            only_current,
             ..
         } = *wanted;
+        let left_out = if only_current {
+            let now = handle.platform.clock.now();
+            handle
+                .replica
+                .read(|state| earlier::tasks(state, &scope, now))
+        } else {
+            BTreeSet::new()
+        };
         let watched = scope.clone();
         Self {
             scope,
@@ -145,7 +155,7 @@ impl LogRelay {
                 INTERVAL,
             ),
             stop: handle.streams.stop().clone(),
-            handled: BTreeSet::new(),
+            handled: left_out,
             lines: Merge::new(if follow {
                 SilenceNotice::Normal
             } else {

@@ -22,7 +22,7 @@ pub(crate) enum LogScope {
 }
 
 impl LogScope {
-    fn service_ids(&self, state: &State) -> Vec<ServiceId> {
+    pub(super) fn service_ids(&self, state: &State) -> Vec<ServiceId> {
         match self {
             LogScope::Task(service, _) | LogScope::Service(service) => vec![*service],
             LogScope::Stack { name, services } => state
