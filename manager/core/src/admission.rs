@@ -206,7 +206,7 @@ fn check_role(
 /// How much of a service changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChangeExtent {
-    /// The same containers, in another number or restarted.
+    /// The same containers, in another number, restarted, stopped or started.
     Scale,
     /// Other revisions of its secrets and configs.
     Content,
@@ -224,6 +224,7 @@ fn extent(before: Option<&ServiceSpec>, after: &ServiceSpec) -> ChangeExtent {
         ..after.clone()
     };
     rest.task.force_update = before.task.force_update;
+    rest.copy_stop_from(before);
     // Managers drop the platforms that exclude no node.
     if rest.task.placement.platforms.is_empty() {
         let platforms = &before.task.placement.platforms;

@@ -296,10 +296,12 @@ impl Service {
         self.run.as_ref()?.schedule.as_deref()
     }
 
-    /// Returns whether the service should have no tasks now: it waits for its schedule, or for its switch from Swarm.
+    /// Returns whether the service should have no tasks now: it is stopped, or waits for its schedule or for its switch
+    /// from Swarm.
     #[must_use]
     pub fn is_dormant(&self) -> bool {
         self.spec.role == ServiceRole::Held
+            || self.spec.is_stopped()
             || self
                 .schedule()
                 .is_some_and(|schedule| schedule.running().is_none())

@@ -169,7 +169,9 @@ pub(super) fn roll_back(
         return Err(Rejection::NoPreviousSpec(before.spec.name));
     };
     if before.run.is_some() {
-        return update(state, stamp, id, read, &previous.spec, touched);
+        let mut spec = previous.spec.clone();
+        spec.copy_stop_from(&before.spec);
+        return update(state, stamp, id, read, &spec, touched);
     }
     deployment_guard::check_unscheduled(state, &before.spec.labels, |name| {
         name == before.spec.name
@@ -363,6 +365,16 @@ fn does_the_same(before: &ServiceSpec, after: &ServiceSpec) -> bool {
         && (update, rollback, endpoint) == (&after.update, &after.rollback, &after.endpoint)
 }
 
+/// Returns whether the update does nothing but stop or start the service. That makes no new version of it.
+fn only_stops_or_starts(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    if before.is_stopped() == after.is_stopped() {
+        return false;
+    }
+    let mut marked = before.clone();
+    marked.copy_stop_from(after);
+    does_the_same(&marked, after)
+}
+
 /// Returns the state of a paused rollout after it is resumed.
 pub(super) fn resumed(state: RolloutState) -> RolloutState {
     match state {
@@ -400,7 +412,7 @@ fn previous_after(
     spec: &ServiceSpec,
     target: TemplateVersion,
 ) -> Option<Arc<PreviousSpec>> {
-    if does_the_same(&before.spec, spec) {
+    if does_the_same(&before.spec, spec) || only_stops_or_starts(&before.spec, spec) {
         return before.previous.clone();
     }
     let rollout = before.rollout.as_deref();

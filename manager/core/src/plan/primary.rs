@@ -51,6 +51,7 @@ pub(super) fn is_lost_by(pass: &PlanPass<'_, '_>, service: &Service, rollout: &R
     };
     service.spec.task.container.checks.primary.is_some()
         && service.spec.mode.replicas() != Some(0)
+        && !service.spec.is_stopped()
         && !rollout.state.is_rollback()
         && primary(state, service.id).is_none()
         && state.tasks_of_service(service.id).any(had_traffic)

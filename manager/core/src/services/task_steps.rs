@@ -197,6 +197,7 @@ pub(crate) fn restore(
 ) -> Service {
     let mut spec = previous.spec.clone();
     keep_newer_credentials(&mut spec, &service.spec);
+    spec.copy_stop_from(&service.spec);
     let mut restored = Service {
         spec,
         template: Arc::clone(&previous.template),

@@ -147,7 +147,7 @@ impl DiskSpace {
 
 fn is_removal(command: &Command) -> bool {
     match command {
-        Command::UpdateService { spec, .. } => spec.mode.replicas() == Some(0),
+        Command::UpdateService { spec, .. } => spec.mode.replicas() == Some(0) || spec.is_stopped(),
         Command::Images(command) => matches!(
             **command,
             ImageCommand::Remove { .. } | ImageCommand::Prune(_)

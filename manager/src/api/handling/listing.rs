@@ -67,6 +67,9 @@ pub(in crate::api) fn service(
 }
 
 pub(in crate::api) fn desired(state: &State, down: &Down, service: &Service) -> u32 {
+    if service.spec.is_stopped() {
+        return 0;
+    }
     let open = || job_counts(state, down, service).open;
     match service.spec.mode {
         Mode::Replicated { replicas } => replicas,

@@ -106,7 +106,8 @@ impl ImageInspector {
         for (before, after) in updates {
             if !before.may_have_undeclared_data()
                 || after.has_scratch_volumes()
-                || keeps_containers(before, after)
+                || before.is_stopped()
+                || (keeps_containers(before, after) && !after.is_stopped())
             {
                 continue;
             }

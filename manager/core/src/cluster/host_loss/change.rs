@@ -294,6 +294,7 @@ fn changes<'a>(before: ClusterView<'_>, after: &'a State) -> BTreeMap<&'a str, C
         let kind = match before.state.service(new.id) {
             Some(old) if old.spec == new.spec => return None,
             Some(old) if is_broken(old) => ChangeKind::Repair,
+            Some(_) if new.spec.is_stopped() => ChangeKind::Reduction,
             Some(old)
                 if old.spec.task == new.spec.task
                     && new.spec.mode.replicas() < old.spec.mode.replicas() =>

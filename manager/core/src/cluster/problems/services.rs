@@ -344,6 +344,7 @@ fn skipped_nodes(
 ) -> Option<Finding> {
     if !service.spec.mode.is_global()
         || service.spec.role == ServiceRole::Held
+        || service.spec.is_stopped()
         || facts.now.since(service.updated_at) < BLOCKED_MAX
     {
         return None;
