@@ -8,15 +8,18 @@ pub(crate) mod usage;
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
+use clap::{
+    CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource,
+};
 use futures_util::FutureExt;
 
 use self::help::HelpLength;
 use crate::{
     commands::{
         address, audit, backup, ca, cert, cluster, contexts, cp, dial_stdio, dns_zone, events,
-        exec, file, image, import, job, join_token, local, network, node, notify, port_forward,
-        project, rebalance, registry, route, service, stack,
+        file, image, import, job, join_token, local, network, node, notify, port_forward,
+        project::{self, ProjectFlags},
+        rebalance, registry, route, service, stack,
         standalone::{self, StandaloneCommands},
         stats, status, token, unlock_key, volume,
     },
@@ -41,6 +44,7 @@ use crate::{
   muster daemon                    on every host
   muster init                      on the first host; prints the join command for the others
   muster up                        in the directory of a Compose project
+  muster ps                        its tasks; also logs, exec, run, restart, stop and down
   muster service create --name web --replicas 3 -p 8000:8000 myapp:1.0.0
   muster service ps web
   muster status                    is anything wrong?
@@ -63,6 +67,8 @@ struct App {
     /// Context to use [env: MUSTER_CONTEXT]
     #[arg(long, global = true, help_heading = "Global options")]
     context: Option<String>,
+    #[command(flatten, next_help_heading = "Project options")]
+    project: ProjectFlags,
     /// Whether the command removes something.
     #[arg(skip)]
     removes: bool,
@@ -76,6 +82,12 @@ struct App {
 enum Command {
     Up(project::up::Args),
     Down(project::down::Args),
+    Ps(project::ps::Args),
+    Logs(project::logs::Args),
+    Run(Box<project::run::Args>),
+    Restart(project::restart::Args),
+    Stop(project::stop::Args),
+    Start(project::start::Args),
     /// Manage services
     #[command(subcommand)]
     Service(service::Command),
@@ -140,7 +152,7 @@ enum Command {
     Dashboard(standalone::dashboard::Args),
     Audit(audit::Args),
     DialStdio(dial_stdio::Args),
-    Exec(exec::Args),
+    Exec(Box<project::exec::Args>),
     Cp(cp::Args),
     PortForward(port_forward::Args),
     Stats(stats::Args),
@@ -236,6 +248,7 @@ fn parse_long_lived(words: &[OsString]) -> Option<App> {
     Some(App {
         host: None,
         context: None,
+        project: ProjectFlags::default(),
         removes: false,
         consent: Consent::default(),
         command,
@@ -244,17 +257,21 @@ fn parse_long_lived(words: &[OsString]) -> Option<App> {
 
 /// Returns the exit code as an error if nothing is left to do: help was shown, or the line was
 /// rejected.
-fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
+fn parse(words: &mut Vec<OsString>, out: &mut Out) -> Result<App, u8> {
     if let Some(app) = parse_long_lived(words) {
         return Ok(app);
     }
     let mut command = flags::alike(plain());
     usage::hosts::rename(&command, words);
-    let typed: Vec<String> = words
+    let mut typed: Vec<String> = words
         .iter()
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
+    if let Some(position) = usage::compose::position(&command, &typed) {
+        typed.remove(position);
+        words.remove(position + 1);
+    }
     let matches = command
         .try_get_matches_from_mut(words.iter())
         .map_err(|error| report_clap_error(error, &command, &typed, out))?;
@@ -266,7 +283,13 @@ fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
 
     let consent = accept::read(&matches).map(Consent::of_command);
     app.consent = consent.unwrap_or_default();
-    let (path, _) = usage::innermost(&matches);
+    let (path, innermost) = usage::innermost(&matches);
+    if let Command::Exec(args) = &mut app.command {
+        args.has_chosen_input =
+            innermost.value_source("interactive") == Some(ValueSource::CommandLine);
+    }
+    app.pass_on_project_flags(&path)
+        .map_err(|error| exit_code(Err(error), out))?;
     app.removes = path
         .last()
         .is_some_and(|verb| ["rm", "prune", "reset", "leave", "down"].contains(&verb.as_str()));
@@ -302,6 +325,35 @@ fn report_clap_error(
 }
 
 impl App {
+    /// Hands the project's flags before the command's name to the command. `path` has the names of the commands.
+    fn pass_on_project_flags(&mut self, path: &[String]) -> Result<(), Error> {
+        let leading = std::mem::take(&mut self.project);
+        if leading.is_empty() {
+            return Ok(());
+        }
+        let flags = match &mut self.command {
+            Command::Up(args) => &mut args.project,
+            Command::Down(args) => &mut args.project,
+            Command::Ps(args) => &mut args.project,
+            Command::Logs(args) => &mut args.project,
+            Command::Run(args) => &mut args.project,
+            Command::Restart(args) => &mut args.project,
+            Command::Stop(args) => &mut args.project,
+            Command::Start(args) => &mut args.project,
+            Command::Exec(args) => &mut args.project,
+            Command::Cp(args) => &mut args.project,
+            Command::PortForward(args) => &mut args.project,
+            _ => {
+                return Err(Error::Usage(format!(
+                    "`muster {0}` takes no -f, -p or other project option before its name; see `muster {0} --help`",
+                    path.join(" ")
+                )));
+            }
+        };
+        flags.add_leading(leading);
+        Ok(())
+    }
+
     /// Returns the daemon that the command talks to.
     fn host(&self, environment: &dyn CommandEnvironment) -> Result<Host, Error> {
         let given = self.host.clone();
@@ -372,6 +424,12 @@ impl App {
             | Command::Stack(_)
             | Command::Up(_)
             | Command::Down(_)
+            | Command::Ps(_)
+            | Command::Logs(_)
+            | Command::Run(_)
+            | Command::Restart(_)
+            | Command::Stop(_)
+            | Command::Start(_)
             | Command::Node(_)
             | Command::Network(_)
             | Command::Volume(_)
@@ -447,6 +505,12 @@ fn execute(
         Command::Service(command) => service::run(command, &mut context).boxed_local(),
         Command::Up(args) => project::up::run(args, &mut context).boxed_local(),
         Command::Down(args) => project::down::run(args, &mut context).boxed_local(),
+        Command::Ps(args) => project::ps::run(args, &mut context).boxed_local(),
+        Command::Logs(args) => project::logs::run(args, &mut context).boxed_local(),
+        Command::Run(args) => project::run::run(*args, &mut context).boxed_local(),
+        Command::Restart(args) => project::restart::run(args, &mut context).boxed_local(),
+        Command::Stop(args) => project::stop::run(args, &mut context).boxed_local(),
+        Command::Start(args) => project::start::run(args, &mut context).boxed_local(),
         Command::Stack(command) => stack::run(command, &mut context).boxed_local(),
         Command::Node(command) => node::run(command, &mut context).boxed_local(),
         Command::Network(command) => network::run(command, &mut context).boxed_local(),
@@ -462,7 +526,7 @@ fn execute(
         Command::Registry(command) => registry::run(command, &mut context).boxed_local(),
         Command::Cluster(command) => cluster::run(command, &mut context).boxed_local(),
         Command::Status(args) => status::run(args, &mut context).boxed_local(),
-        Command::Exec(args) => exec::run(args, &mut context).boxed_local(),
+        Command::Exec(args) => project::exec::run(*args, &mut context).boxed_local(),
         Command::Cp(args) => cp::run(args, &mut context).boxed_local(),
         Command::PortForward(args) => port_forward::run(args, &mut context).boxed_local(),
         Command::Stats(args) => stats::run(args, &mut context).boxed_local(),

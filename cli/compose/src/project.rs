@@ -76,6 +76,8 @@ pub struct LoadRequest {
     pub selection: ServiceSelection,
     /// Name of the stack, if the command line has one.
     pub name: Option<String>,
+    /// The project's directory, in place of that of the first file. The search for the files begins there too.
+    pub project_dir: Option<PathBuf>,
 }
 
 /// The merged files, with variables replaced and all keys in their long form.
@@ -92,6 +94,9 @@ pub struct Project {
     pub compose_name: String,
     /// The included projects with a name. It is empty unless this project has its name from its directory.
     pub named_includes: Vec<NamedInclude>,
+    /// The project's own Compose files and variable files were found and parsed. If not, they may have another name
+    /// for it.
+    pub is_complete: bool,
     pub(crate) values: ContentVariables,
     /// Keys of the secrets that builds use, also those of other profiles, and that no service mounts.
     pub(crate) build_only: BTreeSet<String>,
@@ -153,6 +158,8 @@ struct ProjectLoader<'a> {
     included_settings: include::IncludedSettings,
     /// The chain of files that are being included or extended, from the outermost one. It shows cycles.
     open_files: Vec<PathBuf>,
+    /// See [`Project::is_complete`].
+    is_complete: bool,
 }
 
 /// A set of files with the directory and the variables that they share.
@@ -199,10 +206,12 @@ impl Project {
             included_variables: environment::IncludedVariables::default(),
             included_settings: include::IncludedSettings::default(),
             open_files: Vec::new(),
+            is_complete: true,
         };
         let working_dir = inputs.dir().unwrap_or_else(|_| PathBuf::from("/"));
         loader.findings.begin_in(&working_dir);
         let (files, mut scope) = loader.discover(request, &working_dir);
+        loader.is_complete = !loader.findings.has_errors();
         // This resolves `.` and `..` in the project's directory.
         let project_dir = loader.origin(&scope.dir, false).path(".");
         let origin = loader.origin(&project_dir, false);
@@ -264,6 +273,7 @@ impl Project {
         Self {
             compose_name,
             named_includes,
+            is_complete: loader.is_complete,
             root,
             inactive,
             selected,
@@ -394,7 +404,11 @@ impl<'a> ProjectLoader<'a> {
     fn load_files(&mut self, files: &[(PathBuf, Location)], scope: &ProjectScope<'a>) -> Node {
         let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
         for (path, location) in files {
-            for document in self.read_documents(path, *location, scope) {
+            let documents = self.read_documents(path, *location, scope);
+            if *location == COMMAND_LINE && documents.is_empty() && self.findings.has_errors() {
+                self.is_complete = false;
+            }
+            for document in documents {
                 merged = merge(merged, document, MergeContext::Root);
             }
         }

@@ -4,6 +4,7 @@
 //! that deploys the project. The source of a volume without a name is its service and its target, such as `db:/data`.
 
 pub mod created;
+pub mod stopped;
 
 use std::collections::BTreeMap;
 

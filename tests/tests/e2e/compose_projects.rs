@@ -2,6 +2,7 @@
 
 mod api;
 mod commands;
+mod daily;
 mod includes;
 mod peers;
 mod select;
@@ -109,7 +110,6 @@ fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
         "cd shop; truncate -s 1T scripts/large; muster --context ci up",
         "does not fit into the 16MiB",
     );
-    laptop.fails("cd shop; muster --context ci down -v", "keeps all data");
     laptop.fails(
         "admin stack deploy -c shop/compose.yml shop",
         "stack shop comes from `muster up`",

@@ -6,9 +6,12 @@ use muster_types::consent::{LossKind, LossKinds};
 const ID: &str = "accept";
 
 /// The commands that have the flag.
-const COMMANDS: [&[&str]; 17] = [
+const COMMANDS: [&[&str]; 20] = [
     &["up"],
     &["down"],
+    &["restart"],
+    &["stop"],
+    &["start"],
     &["stack", "deploy"],
     &["stack", "rollback"],
     &["service", "create"],

@@ -8,6 +8,7 @@ use muster_proto::v1;
 use super::command_line::{CommandLine, WordKind, is_called};
 use crate::{
     app,
+    commands::project::{ProjectFlags, current::CurrentProject},
     connect::{Daemon, Host, context_file::ContextFile},
     context::Context,
     environment::CommandEnvironment,
@@ -147,7 +148,7 @@ async fn names(
         host.is_batch = true;
         Daemon::connect(&host).await
     };
-    Ok(match kind {
+    let mut names = match kind {
         "CONTEXT" => ContextFile::read(environment)?.names(),
         "NODE" => daemon
             .await?
@@ -185,5 +186,31 @@ async fn names(
                 .collect()
         }
         _ => return Err(Error::AlreadyReported),
-    })
+    };
+    let path = CommandLine::read(&app::plain(), words).path;
+    let takes_short_names = path.first().is_some_and(|command| {
+        app::usage::compose::PROJECT_COMMANDS.contains(&command.as_str())
+            || command == "port-forward"
+    });
+    if kind == "SERVICE" && takes_short_names {
+        let flags = ProjectFlags {
+            project_name: value("-p").or(value("--project-name")).map(str::to_owned),
+            ..ProjectFlags::default()
+        };
+        if let Ok(project) = CurrentProject::find(&flags, environment) {
+            let short_names = short_names(&project, &names);
+            names.extend(short_names);
+        }
+    }
+    Ok(names)
+}
+
+/// Returns the short names of the project's services: those of its files, and those among `full_names`.
+fn short_names(project: &CurrentProject, full_names: &[String]) -> Vec<String> {
+    let prefix = format!("{}_", project.name);
+    let deployed = full_names
+        .iter()
+        .filter_map(|name| name.strip_prefix(&prefix));
+    let declared = project.service_keys().map(String::as_str);
+    deployed.chain(declared).map(str::to_owned).collect()
 }

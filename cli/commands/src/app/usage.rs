@@ -4,6 +4,7 @@
 //! command or flag of docker that has another name here. [`check_accepted`] covers the mistakes that
 //! clap cannot see, because the line is valid with another meaning.
 
+pub(crate) mod compose;
 mod docker;
 pub(crate) mod hosts;
 
@@ -23,6 +24,16 @@ use crate::{error::Error, flags};
 const FLAGS_NAMED_MAX: usize = 3;
 /// The flags that may stand before and between the names of commands. Each takes a value.
 const GLOBAL_FLAGS: [&str; 3] = ["-H", "--host", "--context"];
+/// The flags of a project, which may stand before the name of the first command. Each takes a value.
+const PROJECT_FLAGS: [&str; 7] = [
+    "-f",
+    "--file",
+    "-p",
+    "--project-name",
+    "--project-directory",
+    "--env-file",
+    "--profile",
+];
 
 /// Returns the names of the commands at the start of a line, outermost first, and the words after
 /// them. Clap's errors do not say which command they are about. `words` exclude the binary's name.
@@ -33,13 +44,15 @@ pub(crate) fn split_at_command<'a>(
     let mut path = Vec::new();
     let mut command = root;
     while let [word, rest @ ..] = words {
+        let project_flags: &[&str] = if path.is_empty() { &PROJECT_FLAGS } else { &[] };
+        let flags = [GLOBAL_FLAGS.as_slice(), project_flags].concat();
         if let Some(subcommand) = command.find_subcommand(word).filter(|_| word != "help") {
             path.push(subcommand.get_name().to_owned());
             command = subcommand;
             words = rest;
-        } else if GLOBAL_FLAGS.contains(&word.as_str()) {
+        } else if flags.contains(&word.as_str()) {
             words = rest.get(1..).unwrap_or_default();
-        } else if word == "help" || GLOBAL_FLAGS.iter().any(|flag| word.starts_with(flag)) {
+        } else if word == "help" || flags.iter().any(|flag| word.starts_with(flag)) {
             words = rest;
         } else {
             break;

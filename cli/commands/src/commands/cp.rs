@@ -16,7 +16,10 @@ use muster_proto::v1::exec_input::{WriteFiles, begin::Builtin};
 use muster_types::show;
 use tokio::sync::oneshot;
 
-use super::exec::builtin;
+use super::{
+    exec::builtin,
+    project::{ProjectFlags, names},
+};
 use crate::{
     context::Context,
     error::Error,
@@ -37,6 +40,8 @@ const NAMES_MAX: usize = 5;
   muster cp db:/tmp/dump.sql .
   muster cp ./uploads/. web.2:/data/uploads")]
 pub struct Args {
+    #[command(flatten)]
+    pub project: ProjectFlags,
     /// A path on this machine, or SERVICE:PATH, or TASK:PATH
     #[arg(value_name = "SOURCE")]
     pub source: String,
@@ -57,6 +62,7 @@ type LocalWork = Box<dyn FnOnce(&UnixStream) -> io::Result<Vec<String>> + Send>;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let Args {
+        project,
         source,
         destination,
     } = &args;
@@ -93,7 +99,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     };
     let daemon = context.connect().await?;
-    let task = builtin::task(&daemon, name).await?;
+    let target = names::full_name(project, name, &daemon, context).await?;
+    let task = builtin::task(&daemon, &target.name).await?;
     let (own, other) = UnixStream::pair()?;
     own.set_nonblocking(true)?;
     let (done, worked) = oneshot::channel();

@@ -1,4 +1,4 @@
-//! `muster exec`.
+//! Runs a command in a container, for `muster exec` and for single runs.
 
 pub(super) mod builtin;
 mod keyboard;
@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::{
+    connect::Daemon,
     context::Context,
     environment::terminal::{self, RawModeGuard},
     error::Error,
@@ -31,16 +32,8 @@ use crate::{
 /// Messages that may wait for the daemon. The input then waits, too.
 const MESSAGES_MAX: usize = 8;
 
-/// Run a command in a running container
-///
-/// The container can run on any node. The command gets SIGHUP if this command exits first, for example
-/// because its connection breaks. The exit code is that of the command.
+/// A command in a container. Its help is in [`project::exec`](super::project::exec).
 #[derive(clap::Args, Clone, Debug)]
-#[command(after_help = "Examples:
-  muster exec -it web sh                       a shell in one of the tasks of web
-  muster exec web.2 cat /etc/hosts             the current task of a slot
-  muster exec -i db psql -U shop < dump.sql    with a file as its input
-  muster exec --detach 7mzo4ftgsb3q /app/reload")]
 pub struct Args {
     /// Connect the command's standard input
     #[arg(short, long)]
@@ -82,20 +75,37 @@ pub struct Args {
     pub entrypoint_args: Vec<String>,
 }
 
-pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    flags::apart(
-        ("--detach", args.detach),
-        &[("--interactive", args.interactive), ("--tty", args.tty)],
-    )?;
-    if args.tty && args.interactive && !io::stdin().is_terminal() {
-        return Err(Error::Usage(
-            "--tty needs a terminal as the standard input; leave it out here".to_owned(),
-        ));
+impl Args {
+    /// Rejects flags that contradict each other.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        flags::apart(
+            ("--detach", self.detach),
+            &[("--interactive", self.interactive), ("--tty", self.tty)],
+        )?;
+        if self.tty && self.interactive && !io::stdin().is_terminal() {
+            return Err(Error::Usage(
+                "--tty needs a terminal as the standard input; leave it out here".to_owned(),
+            ));
+        }
+        Ok(())
     }
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    args.check()?;
+    let daemon = context.connect().await?;
+    run_on(&daemon, args, context).await
+}
+
+/// Runs the command through an open connection. `args` have been checked, and have the full name of the target.
+pub(super) async fn run_on(
+    daemon: &Daemon,
+    args: Args,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let (env, warnings) = env::collect(&args.env_file, &args.env, context.environment)?;
     context.out.warn(&warnings);
-    let daemon = context.connect().await?;
-    let tasks = task_name::running(&daemon, &args.of).await?;
+    let tasks = task_name::running(daemon, &args.of).await?;
     let Some(task) = task_name::preferred(&tasks) else {
         return Ok(());
     };

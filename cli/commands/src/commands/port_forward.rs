@@ -11,7 +11,10 @@ use muster_proto::v1::exec_input::begin::Builtin;
 use muster_types::parse::{self, ParseError};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::exec::builtin;
+use super::{
+    exec::builtin,
+    project::{ProjectFlags, names},
+};
 use crate::{connect::Daemon, context::Context, error::Error};
 
 /// Maximum number of connections at a time. Further clients wait. A manager has a limited number of streams for all
@@ -29,6 +32,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(200);
   muster port-forward shop_db 5432             then: psql -h 127.0.0.1
   muster port-forward web.2 8080:80 :9090      :9090 takes a free local port")]
 pub struct Args {
+    #[command(flatten)]
+    pub project: ProjectFlags,
     /// Address of this machine to listen on; whoever reaches it needs no token
     #[arg(long, value_name = "IP", value_parser = parse::ip, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     pub address: IpAddr,
@@ -49,8 +54,10 @@ fn ports(text: &str) -> Result<(u16, u16), ParseError> {
     }
 }
 
-pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+pub async fn run(mut args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    let target = names::full_name(&args.project, &args.of, &daemon, context).await?;
+    args.of = target.name;
     let task = builtin::task(&daemon, &args.of).await?;
     let check = Builtin::Connect(0);
     builtin::join(&daemon, &task, check, tokio::io::empty(), &Cell::default()).await?;

@@ -1,7 +1,8 @@
-//! `muster up` and `muster down` deploy and remove a project by the conventions of Docker Compose.
+//! `muster up`, `down`, `ps`, `logs` and the other commands for a project, by the conventions of Docker Compose.
 //!
-//! A project becomes an ordinary stack, so both commands end in [`stack`](super::stack). This module adds what Compose
-//! takes for granted on a single host. `homes` decides where the data of each bind mount lives in the cluster,
+//! A project becomes an ordinary stack, so the commands end in [`stack`](super::stack) and [`service`](super::service).
+//! `current` finds the project, and `names` its services. For `up`, this module adds what Compose takes for granted on
+//! a single host. `homes` decides where the data of each bind mount lives in the cluster,
 //! `mounts` rewrites the specs for that, and `archives` packs the files that travel with the stack. `takeover` finds
 //! the data of a project that Docker Compose itself has run on a node.
 //!
@@ -11,12 +12,22 @@
 mod addresses;
 mod archives;
 mod bound_volumes;
+pub(crate) mod current;
 pub mod down;
+pub mod exec;
 mod homes;
 mod included_names;
+pub mod logs;
 mod mounts;
 mod one_off;
 mod selection;
+pub(in crate::commands) mod names;
+pub mod ps;
+mod removed_volumes;
+pub mod restart;
+pub mod run;
+pub mod start;
+pub mod stop;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -44,6 +55,9 @@ pub struct ProjectFlags {
     /// Name of the stack (default: COMPOSE_PROJECT_NAME, name: in the file, or the directory's name)
     #[arg(short, long, value_name = "NAME")]
     pub project_name: Option<String>,
+    /// Directory for relative paths, .env and the default name (default: that of the first file)
+    #[arg(long, value_name = "PATH")]
+    pub project_directory: Option<PathBuf>,
     /// Read variables for the Compose files from this file instead of .env
     #[arg(long, value_name = "PATH")]
     pub env_file: Vec<PathBuf>,
@@ -53,7 +67,26 @@ pub struct ProjectFlags {
 }
 
 impl ProjectFlags {
-    /// Loads the project's files. Errors in the files go to `findings`; only an unusable name fails the call.
+    /// Adds the flags that were typed before the command's name. They count as the earlier ones.
+    pub(crate) fn add_leading(&mut self, leading: Self) {
+        self.file.splice(..0, leading.file);
+        self.project_name = self.project_name.take().or(leading.project_name);
+        self.project_directory = self.project_directory.take().or(leading.project_directory);
+        self.env_file.splice(..0, leading.env_file);
+        self.profile.splice(..0, leading.profile);
+    }
+
+    /// Returns whether no flag is given.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.chooses_project() && self.env_file.is_empty() && self.profile.is_empty()
+    }
+
+    /// Returns whether the flags name a project, in place of that of the working directory.
+    fn chooses_project(&self) -> bool {
+        self.project_name.is_some() || self.project_directory.is_some() || !self.file.is_empty()
+    }
+
+    /// Loads the project's files. Errors in the files go to `findings`; only an unusable flag or name fails it.
     fn load(
         &self,
         environment: &dyn CommandEnvironment,
@@ -72,6 +105,15 @@ impl ProjectFlags {
         if let Some(name) = &self.project_name {
             check_name(name)?;
         }
+        // The search for the files would continue above a mistyped directory, and find another project.
+        if let Some(directory) = &self.project_directory
+            && !environment.dir()?.join(directory).is_dir()
+        {
+            return Err(Error::Usage(format!(
+                "{} is no directory; check the path of --project-directory",
+                directory.display()
+            )));
+        }
         let request = LoadRequest {
             dialect: Dialect::Compose,
             files: self.file.clone(),
@@ -79,6 +121,7 @@ impl ProjectFlags {
             selection,
             profiles: self.profile.clone(),
             name: self.project_name.clone(),
+            project_dir: self.project_directory.clone(),
         };
         let project = Project::load(&request, &ComposeEnvironment(environment), findings);
         if project.compose_name.is_empty() && !findings.has_errors() {

@@ -102,6 +102,9 @@ fn mistakes(parser: &mut clap::Command, markdown: &str) -> Vec<String> {
             if words.get(1).is_some_and(|word| word == "ingress-process") {
                 continue;
             }
+            if let Some(position) = app::usage::compose::position(parser, &words[1..]) {
+                words.remove(position + 1);
+            }
             let has_placeholder = line.contains(['…', '$']);
             words.retain(|word| word != "…");
             let Err(error) = parser.try_get_matches_from_mut(&words) else {

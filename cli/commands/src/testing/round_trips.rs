@@ -13,6 +13,7 @@ mod images;
 mod jobs;
 mod members;
 mod networks;
+mod projects;
 mod rebalancing;
 mod registries;
 mod sealed;

@@ -1,7 +1,8 @@
 //! Finds the files, the directory and the variables of a project, as Docker Compose does.
 //!
 //! The files are those of the command line, or else those of `COMPOSE_FILE`, or else the ones with the usual names in
-//! the working directory or above it. The project's directory is that of the first file.
+//! the working directory or above it. The project's directory is that of the first file, unless the command line
+//! names one. The search then begins there.
 
 use std::path::{Path, PathBuf};
 
@@ -54,16 +55,23 @@ impl<'a> ProjectLoader<'a> {
         );
         let reads_dotenv =
             env_files.is_empty() && !is_true(self.inputs.variable("COMPOSE_DISABLE_ENV_FILE"));
+        let chosen_dir = request
+            .project_dir
+            .as_ref()
+            .map(|dir| working_dir.join(dir));
+        let search_dir = chosen_dir.as_deref().unwrap_or(working_dir);
         let mut files = request.files.clone();
         if files.is_empty() {
             // The `.env` of the working directory may set `COMPOSE_FILE`.
             if reads_dotenv {
-                self.read_dotenv(working_dir, &mut variables);
+                self.read_dotenv(search_dir, &mut variables);
             }
-            files = self.search(working_dir, &variables);
+            files = self.search(search_dir, &variables);
         }
-        let dir = project_dir(&files, working_dir);
-        let is_dotenv_read = request.files.is_empty() && dir == working_dir;
+        let dir = chosen_dir
+            .clone()
+            .unwrap_or_else(|| project_dir(&files, working_dir));
+        let is_dotenv_read = request.files.is_empty() && dir == search_dir;
         if reads_dotenv && !is_dotenv_read {
             self.read_dotenv(&dir, &mut variables);
         }

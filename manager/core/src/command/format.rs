@@ -75,6 +75,7 @@ fn waits_for_last_manager(command: &Command) -> bool {
 
 fn is_new_spec(spec: &ServiceSpec) -> bool {
     backup::decline_default(&spec.labels)
+        || spec.is_stopped()
         || spec.has_fixed_address()
         || spec.shares_aliases()
         || !spec.volume_sources().is_empty()

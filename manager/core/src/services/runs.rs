@@ -170,6 +170,16 @@ impl RunAgenda {
         let settings = service.spec.runs.schedule()?;
         let at = self.now;
         if let Some(run) = progress.running()
+            && service.spec.is_stopped()
+        {
+            return Some(RunCommand::Finish {
+                number: run.number,
+                result: RunResult::Stopped,
+                detail: "the service is stopped; `muster start` starts it".to_owned(),
+                at,
+            });
+        }
+        if let Some(run) = progress.running()
             && let Some((result, detail, _)) =
                 self.outcome(state, down, service, run.started_at, settings.timeout)
         {
@@ -199,6 +209,14 @@ impl RunAgenda {
             || settings.overlap == OverlapPolicy::Queue && progress.running().is_some()
         {
             return None;
+        }
+        // A due time during a stop passes without a record, so a start has nothing to catch up on.
+        if service.spec.is_stopped() {
+            return Some(RunCommand::Plan {
+                replaces: Some(cursor.next),
+                cursor: ScheduleCursor::new(&settings.schedule, at),
+                at,
+            });
         }
         let due: DueRun = cursor.due(at)?;
         let earliest = Timestamp::EPOCH + at.since(Timestamp::EPOCH + settings.catch_up);

@@ -331,6 +331,9 @@ pub(crate) fn resolved(
         mount.pin = inherited.and_then(|present| present.pin);
         mount.has_placeholders = inherited.is_some_and(|present| present.has_placeholders);
     }
+    if is_rollback {
+        keep_stop(state, &mut spec, existing);
+    }
     let Some(existing) = existing else {
         return spec;
     };
@@ -348,7 +351,22 @@ pub(crate) fn resolved(
     spec
 }
 
-/// Returns whether the cluster runs the release, apart from scale and credentials.
+/// Keeps a rollback from stopping or starting the service. The exception is a service that the failed deployment has
+/// started: it is stopped again.
+fn keep_stop(state: &State, spec: &mut ServiceSpec, existing: Option<&ServiceSpec>) {
+    let stack = owner(&spec.labels).and_then(|name| state.stack(name));
+    let baseline = stack.and_then(|stack| stack.deployment.baseline.as_deref());
+    let was_stopped = baseline
+        .and_then(|baseline| baseline.services.get(&spec.name))
+        .is_some_and(|before| before.spec.is_stopped());
+    if existing.is_some_and(ServiceSpec::is_stopped) {
+        spec.stop();
+    } else if !was_stopped {
+        spec.start();
+    }
+}
+
+/// Returns whether the cluster runs the release, apart from scale, stops and credentials.
 pub(crate) fn is_running(state: &State, release: &Release, current: &Release) -> bool {
     release.files == current.files
         && release.services.len() == current.services.len()
@@ -358,7 +376,7 @@ pub(crate) fn is_running(state: &State, release: &Release, current: &Release) ->
             .all(|service| is_service_running(state, service, release, current))
 }
 
-/// Returns whether `current` has this service of `release`, apart from scale and credentials.
+/// Returns whether `current` has this service of `release`, apart from scale, stops and credentials.
 fn is_service_running(
     state: &State,
     service: &ReleaseService,
@@ -368,11 +386,12 @@ fn is_service_running(
     let Some(present) = current.services.get(&service.spec.name) else {
         return false;
     };
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         mode: present.spec.mode,
         credentials: present.spec.credentials.clone(),
         ..resolved(state, service, release, false)
     };
+    spec.copy_stop_from(&present.spec);
     // A job gets the newest content whenever it runs again.
     spec == present.spec
         || spec.mode.is_job() && repinned(&spec, release) == repinned(&present.spec, release)

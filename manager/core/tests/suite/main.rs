@@ -21,6 +21,7 @@ mod runs;
 mod scenario;
 mod spec;
 mod stacks;
+mod stopped;
 mod trace;
 mod unused_images;
 mod volumes;

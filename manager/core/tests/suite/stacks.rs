@@ -8,6 +8,7 @@ mod peers;
 mod rollbacks;
 mod routes;
 mod selection;
+mod stopped;
 mod writers;
 
 use std::time::Duration;

@@ -29,6 +29,7 @@ impl ServiceSpec {
     pub fn start(&mut self) {
         if self.is_stopped() {
             self.labels.remove(STOPPED_LABEL);
+            self.labels.remove(super::created::CREATED_LABEL);
         }
     }
 

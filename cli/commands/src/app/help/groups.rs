@@ -9,10 +9,15 @@ use clap::{Command, builder::StyledStr};
 /// for the man pages under the headings that end in "commands".
 const GROUPS: &[(&str, &[&str])] = &[
     (
+        "Project commands",
+        &[
+            "up", "down", "ps", "logs", "run", "restart", "stop", "start",
+        ],
+    ),
+    (
         "Application commands",
         &[
-            "up", "down", "stack", "service", "job", "secret", "config", "image", "registry",
-            "import",
+            "stack", "service", "job", "secret", "config", "image", "registry", "import",
         ],
     ),
     ("Container commands", &["exec", "cp", "port-forward"]),

@@ -26,8 +26,10 @@ const ADVERTISED: Equivalent = Missing(
 );
 const ONE_SUBNET: Equivalent = Missing("a network has one IPv4 subnet; leave it out");
 const PROJECTS: Equivalent = Missing(
-    "use `muster up` and `muster down`, which read the same files; `muster stack` has the other commands",
+    "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; `muster stack` has the others",
 );
+const GRACE_PERIOD: Equivalent =
+    Missing("a task gets the stop_grace_period of its service; set it in the Compose file");
 const BY_ITSELF: Equivalent = Missing("muster does that by itself; leave it out");
 const NOT_YET: Equivalent = Missing("muster has no equivalent yet; leave it out");
 
@@ -45,6 +47,11 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("cluster status", Command("status")),
     ("commit", IMAGES),
     ("compose", PROJECTS),
+    ("compose build", Command("up")),
+    ("compose kill", Command("stop")),
+    ("compose ls", Command("stack ls")),
+    ("compose pull", Command("up --pull always")),
+    ("compose rm", Command("down")),
     ("container", ENGINE),
     ("container cp", Command("cp")),
     ("container exec", Command("exec")),
@@ -68,42 +75,31 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("load", Command("image load")),
     ("login", Command("registry login")),
     ("logout", Command("registry logout")),
-    ("logs", Command("service logs")),
     ("manifest", IMAGES),
     ("node status", Command("status")),
     ("pause", ENGINE),
     ("plugin", ENGINE),
     ("port", Command("service ls")),
-    (
-        "ps",
-        Missing("use `muster service ps`, or `muster node ps` for every task of a node"),
-    ),
     ("pull", Command("image pull")),
     ("push", Command("image push")),
     ("rename", ENGINE),
-    ("restart", Command("service restart")),
     ("rm", Missing("use `muster service rm` or `muster node rm`")),
     ("rmi", Command("image rm")),
-    ("run", Command("service create")),
     ("save", IMAGES),
     ("scale", Command("service scale")),
     ("search", IMAGES),
     ("service status", Command("status")),
-    (
-        "stack stop",
-        Missing("`muster stack rm` stops a stack and keeps its volumes"),
-    ),
+    ("service start", Command("start")),
+    ("service stop", Command("stop")),
+    ("stack restart", Missing("use `muster restart -p STACK`")),
+    ("stack start", Missing("use `muster start -p STACK`")),
+    ("stack stop", Missing("use `muster stop -p STACK`")),
     ("stack status", Command("status")),
     (
         "stack up",
         Missing(
             "use `muster up` for a project of Docker Compose, or `muster stack deploy` for a stack of Swarm",
         ),
-    ),
-    ("start", Command("service scale")),
-    (
-        "stop",
-        Missing("`muster service scale web=0` stops the tasks of a service and keeps it"),
     ),
     (
         "swarm",
@@ -204,6 +200,11 @@ pub(super) const FLAGS: &[(&[&str], Flags)] = &[
             ("snapshot-interval", BY_ITSELF),
         ],
     ),
+    (
+        &["down", "restart", "stop"],
+        &[("t", GRACE_PERIOD), ("timeout", GRACE_PERIOD)],
+    ),
+    (&["down"], &[("rmi", Command("image prune"))]),
     (&["stack ps"], &[("no-resolve", NOT_YET)]),
     (&["up"], COMPOSE_UP),
     (&["run"], COMPOSE_RUN),

@@ -1,24 +1,31 @@
-//! `muster down` removes the stack of the Compose project in the current directory.
+//! `muster down` removes the stack of the current project, or some of its services, and on request their volumes.
 //!
-//! The Compose files are read only to find the stack's name and the context that it belongs to. The removal itself is
-//! that of `muster stack rm`, which removes no volume.
+//! The removals are those of `muster stack rm` and `muster volume rm`. Everything is chosen and checked before the
+//! first of them.
 
-use muster_compose::{Findings, Severity};
 use muster_proto::v1;
 use muster_types::{
     consent::{Loss, LossKind},
     stack::owner,
 };
 
-use super::{ProjectFlags, included_names};
+use super::{
+    ProjectFlags, current::CurrentProject, included_names, names::ServiceNames,
+    removed_volumes::ServiceRemoval,
+};
 use crate::{
-    commands::stack::{deploy::check_context, files::usable, objects, rm},
+    commands::{
+        stack::rm::{self, RemovalOutput},
+        volume,
+    },
     connect::Daemon,
-    context::Context,
+    context::{BatchOutcome, Context},
     error::Error,
+    view::ServiceView,
+    wait::routes::ClosedRoutes,
 };
 
-/// Remove the stack of a Compose project, and keep all of its data
+/// Remove the stack of a Compose project, or some of its services
 ///
 /// Services and networks are removed, and so are the secrets and configs that the files define. Volumes and
 /// directories stay, and so do secrets whose content comes from `muster secret update`. The next `muster up` continues
@@ -26,52 +33,54 @@ use crate::{
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster down
-  muster down -p shop")]
+  muster down -p shop
+  muster down worker
+  muster down --volumes")]
 pub struct Args {
     #[command(flatten)]
     pub project: ProjectFlags,
     /// Show what would be removed, and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Services that the files do not have are always removed
-    #[arg(long, hide = true)]
+    /// With SERVICE, also remove the services that the files do not have; without it, all services go anyway
+    #[arg(long)]
     pub remove_orphans: bool,
-    /// This command removes no volumes
-    #[arg(short, long, hide = true)]
+    /// Also remove the volumes of the files, and those without a name; their data stays for seven days
+    ///
+    /// External volumes, volumes that another service mounts, and the data of bind mounts stay.
+    #[arg(short, long)]
     pub volumes: bool,
+    /// Remove only these services, like web or shop_web
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    if args.volumes {
-        return Err(Error::Usage(
-            "`muster down` keeps all data; leave -v out, and remove volumes with `muster volume rm`".to_owned(),
-        ));
-    }
-    let mut findings = Findings::default();
-    let project = args.project.load(context.environment, &mut findings)?;
-    // The part of the files that cannot be read may give the stack another name.
-    if args.project.project_name.is_none()
-        && findings.has_errors()
-        && !has_error_in_context(&findings)
-    {
-        let add_advice = |error| Error::Failed(format!("{error}, or name the stack with -p"));
-        return usable(&findings, context.out).map_err(add_advice);
-    }
-    let declared_stack = project.stack(&project.compose_name, &mut findings);
-    // The context keeps this command from the wrong cluster, also with -p.
-    if has_error_in_context(&findings) {
-        return usable(&findings, context.out);
-    }
-    check_context(&declared_stack, context)?;
     let daemon = context.connect().await?;
-    included_names::check_down(&project, &declared_stack, &daemon).await?;
-    let stack = project.compose_name;
-    let descriptions = rm::describe(&stack, &daemon).await?;
-    if descriptions.is_empty() {
+    let names = ServiceNames::read(&args.project, &daemon, context).await?;
+    let project = names.whole_project(context)?;
+    included_names::check_down(&project.files, &project.declared, &daemon).await?;
+    let stack = project.name.as_str();
+    let is_whole_project = args.services.is_empty();
+    let services = choose_services(&args, project, &names, context)?;
+    let volumes = if args.volumes {
+        choose_volumes(project, &services, is_whole_project, &daemon).await?
+    } else {
+        Vec::new()
+    };
+    let objects = if is_whole_project {
+        rm::describe(stack, &daemon).await?
+    } else {
+        let removed = services.iter();
+        removed
+            .map(|service| format!("service {}", service.spec.name))
+            .collect()
+    };
+    if objects.is_empty() && volumes.is_empty() {
         // Lists leave out the stacks that a token does not apply to, so the stack may exist all the same. This call is
         // denied for such a stack, and the command then reports that instead of a success.
         let request = v1::FindProjectRequest {
-            stack: stack.clone(),
+            stack: stack.to_owned(),
             ..Default::default()
         };
         daemon.stacks().find_project(request).await?;
@@ -81,38 +90,154 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if args.dry_run {
-        for description in &descriptions {
-            context.out.line(format_args!("remove {description}"))?;
+        for object in &objects {
+            context.out.line(format_args!("remove {object}"))?;
+        }
+        for name in &volumes {
+            context.out.line(format_args!("remove volume {name}"))?;
         }
         return Ok(());
     }
     if context.host.socket().is_none() {
-        confirm_remote_removal(&stack, &daemon, context).await?;
+        confirm_remote_removal(stack, &services, context).await?;
     }
-    rm::run(
-        rm::Args {
-            stacks: vec![stack.clone()],
-        },
-        context,
-    )
-    .await?;
-    context.out.note(format_args!(
-        "stack {stack} is removed; `muster volume ls` shows its data"
-    ));
-    Ok(())
+    if !is_whole_project {
+        remove_services(&services, &daemon, context).await?;
+    } else if !objects.is_empty() {
+        rm::remove_stacks(
+            &[stack.to_owned()],
+            RemovalOutput::Sentences,
+            &daemon,
+            context,
+        )
+        .await?;
+        context.out.note(format_args!(
+            "stack {stack} is removed; `muster volume ls` shows its data"
+        ));
+    }
+    remove_volumes(&volumes, &daemon, context).await
 }
 
-/// Requires the user's consent if the stack serves routes. In a remote cluster, it may be a site in production.
-async fn confirm_remote_removal(
-    stack: &str,
+/// Returns the deployed services that the command removes.
+fn choose_services<'a>(
+    args: &Args,
+    project: &CurrentProject,
+    names: &'a ServiceNames,
+    context: &Context<'_>,
+) -> Result<Vec<&'a ServiceView>, Error> {
+    if args.services.is_empty() {
+        return Ok(names.of_project().collect());
+    }
+    let stack = project.name.as_str();
+    let mut services = names.select(&args.services, context)?;
+    let foreign = services
+        .iter()
+        .find(|service| owner(&service.spec.labels) != Some(stack));
+    if let Some(service) = foreign {
+        return Err(Error::Failed(format!(
+            "nothing was changed: service {0} is not of project {stack}; remove it with `muster service rm {0}`",
+            service.spec.name
+        )));
+    }
+    if !args.remove_orphans {
+        return Ok(services);
+    }
+    if !project.has_services_of_all_files {
+        return Err(Error::Failed(
+            "nothing was changed: --remove-orphans needs the project's files without errors; run it in the \
+             project's directory, or name the services"
+                .to_owned(),
+        ));
+    }
+    for service in names.of_project() {
+        let is_orphan =
+            service.spec.role.run_kind().is_none() && !project.declares(&service.spec.name);
+        if is_orphan && services.iter().all(|chosen| chosen.id != service.id) {
+            services.push(service);
+        }
+    }
+    Ok(services)
+}
+
+/// Returns the names of the volumes that go with the services.
+async fn choose_volumes(
+    project: &CurrentProject,
+    services: &[&ServiceView],
+    is_whole_project: bool,
+    daemon: &Daemon,
+) -> Result<Vec<String>, Error> {
+    let has_files = project.service_keys().next().is_some();
+    if has_files && !project.files.is_complete {
+        return Err(Error::Failed(
+            "nothing was changed: a file of the project cannot be read, and it may declare external volumes; \
+             `muster up --dry-run` shows the error"
+                .to_owned(),
+        ));
+    }
+    daemon.check_keeps_removed_data().await?;
+    let removal = ServiceRemoval {
+        stack: &project.name,
+        declared: has_files.then_some(&project.declared),
+        services: services
+            .iter()
+            .map(|service| service.spec.name.as_str())
+            .collect(),
+        is_whole_project,
+    };
+    let mut volumes = daemon.list_volumes(Vec::new(), false).await?;
+    volumes.retain(|volume| removal.includes(volume));
+    Ok(volumes.into_iter().map(|volume| volume.name).collect())
+}
+
+async fn remove_services(
+    services: &[&ServiceView],
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let services = objects::services(daemon).await?;
+    let closed_routes = ClosedRoutes::read(daemon).await;
+    let mut batch = BatchOutcome::default();
+    for service in services {
+        let name = &service.spec.name;
+        let removal = rm::remove_service(&service.id, daemon).await;
+        let outcome =
+            removal.and_then(|()| context.out.line(format_args!("removed service {name}")));
+        batch.note(outcome, context.out)?;
+    }
+    closed_routes.warn_of_new(daemon, context.out).await;
+    batch.outcome()
+}
+
+async fn remove_volumes(
+    volumes: &[String],
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut batch = BatchOutcome::default();
+    for name in volumes {
+        let request = v1::DeleteVolumeRequest {
+            name: name.clone(),
+            ..v1::DeleteVolumeRequest::default()
+        };
+        let removal = volume::rm::send_removal(daemon, &request, context.out).await;
+        let outcome = removal.and_then(|()| {
+            context.out.line(format_args!(
+                "removed volume {name}; `muster volume recover {name}` brings it back within seven days"
+            ))
+        });
+        batch.note(outcome, context.out)?;
+    }
+    batch.outcome()
+}
+
+/// Requires the user's consent if the services serve routes. In a remote cluster, they may be a site in production.
+async fn confirm_remote_removal(
+    stack: &str,
+    services: &[&ServiceView],
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let has_routes = services
         .iter()
         .map(|service| &service.spec)
-        .filter(|spec| owner(&spec.labels) == Some(stack))
         .any(|spec| !spec.endpoint.routes.is_empty() || spec.enables_traefik());
     let mut losses = Vec::new();
     if has_routes {
@@ -127,12 +252,4 @@ async fn confirm_remote_removal(
     }
     context.host.consent.require(losses, context.out).await?;
     Ok(())
-}
-
-/// Returns whether the key `x-muster.context` of the files has an error.
-fn has_error_in_context(findings: &Findings) -> bool {
-    findings
-        .list()
-        .iter()
-        .any(|finding| finding.level == Severity::Error && finding.key == "x-muster.context")
 }

@@ -1,4 +1,4 @@
-//! `muster service logs`, and the flags and the output that `muster stack logs` shares with it.
+//! `muster service logs`, and the flags and the output that `muster stack logs` and `muster logs` share with it.
 
 mod filter;
 mod since;
@@ -78,11 +78,20 @@ pub struct LogFlags {
     #[arg(long)]
     pub no_trunc: bool,
     /// Show the lines without a prefix
-    #[arg(long)]
+    #[arg(long, visible_alias = "no-log-prefix")]
     pub raw: bool,
+    /// Lines that a container wrote to stderr go to stdout too, as in Compose.
+    #[arg(skip)]
+    pub merges_streams: bool,
 }
 
 impl LogFlags {
+    /// Returns whether the flags select lines by their time or text. Those may be in the logs of earlier tasks.
+    #[must_use]
+    pub fn searches_history(&self) -> bool {
+        self.since.is_some() || self.until.is_some() || self.search.is_some()
+    }
+
     /// Rejects flags that contradict each other.
     pub fn check(&self) -> Result<(), Error> {
         flags::apart(
@@ -198,6 +207,8 @@ async fn show(
                     .millis();
                 request.since = Some(request.since.unwrap_or(0).max(since));
                 request.tail = None;
+                // A task may have been replaced while the stream was broken.
+                request.only_current = false;
                 stream = reopen(&request, daemon).await?;
             }
             Err(error) => return Err(error),
@@ -226,7 +237,11 @@ async fn reopen(
 }
 
 /// Finds a service first, because that is the usual meaning, then a task by its name or id.
-async fn find(daemon: &Daemon, of: &str, follows: bool) -> Result<v1::ServiceLogsRequest, Error> {
+pub(in crate::commands) async fn find(
+    daemon: &Daemon,
+    of: &str,
+    follows: bool,
+) -> Result<v1::ServiceLogsRequest, Error> {
     let no_service = match daemon.service(of).await {
         Ok(service) => {
             return Ok(v1::ServiceLogsRequest {
@@ -265,6 +280,7 @@ struct Prefix {
     shape: PrefixFormat,
     /// Hidden if the timestamps were requested only to recognize lines.
     timestamps: Timestamps,
+    merges_streams: bool,
     hostnames: BTreeMap<String, String>,
 }
 
@@ -296,6 +312,7 @@ impl Prefix {
         Self {
             shape,
             timestamps,
+            merges_streams: args.merges_streams,
             hostnames,
         }
     }
@@ -330,7 +347,7 @@ impl Prefix {
         if !bytes.ends_with(b"\n") {
             bytes.push(b'\n');
         }
-        if line.stderr || line.notice {
+        if line.notice || (line.stderr && !self.merges_streams) {
             out.note_bytes(&bytes)
         } else {
             out.bytes(&bytes)

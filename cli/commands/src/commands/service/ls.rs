@@ -187,6 +187,9 @@ fn replicas(
     if service.spec.role == ServiceRole::Held {
         return format!("{running}/{desired} (waits for its switch)");
     }
+    if service.spec.is_stopped() {
+        return format!("{running}/{desired} (stopped)");
+    }
     let completed = service.run.map_or(0, |run| run.completed);
     let total = match service.spec.mode {
         Mode::ReplicatedJob { completions, .. } => completions,

@@ -14,7 +14,8 @@ use crate::{
 /// Replace the tasks of services with new ones
 ///
 /// Each service restarts in a rollout, as with `service update --force`. The next one begins when that is complete, and
-/// does not begin if it fails. Files outside of volumes are lost with their task. A job runs again.
+/// does not begin if it fails. Files outside of volumes are lost with their task. A job runs again,
+/// and a stopped service starts.
 ///
 /// A restart counts as an update, so `service rollback` then no longer returns to the version before it.
 #[derive(clap::Args, Clone, Debug)]
@@ -73,6 +74,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 async fn prepare(daemon: &Daemon, id: &str) -> Result<PreparedUpdate, Error> {
     let before = daemon.service(id).await?;
     let mut spec = before.spec.clone();
+    spec.start();
     spec.task.force_update += 1;
     Ok(PreparedUpdate {
         request: Some(PreparedUpdate::request(&before, &spec)),

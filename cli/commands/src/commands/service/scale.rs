@@ -17,7 +17,7 @@ use crate::{
 
 /// Change the number of replicas
 ///
-/// Several services are scaled at once. The command then waits for one after another.
+/// Several services are scaled at once. The command then waits for one after another. A stopped service starts.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster service scale web=5
@@ -103,14 +103,17 @@ async fn prepare_all(
     Ok(updates)
 }
 
-/// There is no request if the number of replicas is unchanged, because an update without changes
+/// There is no request if the spec is unchanged, because an update without changes
 /// would resume a paused rollout.
 async fn prepare(daemon: &Daemon, service: &str, replicas: u32) -> Result<PreparedUpdate, Error> {
     let before = daemon.service(service).await?;
     let mut spec = before.spec.clone();
     spec.mode = scaled(&spec, replicas)?;
+    if replicas > 0 {
+        spec.start();
+    }
     Ok(PreparedUpdate {
-        request: (spec.mode != before.spec.mode).then(|| PreparedUpdate::request(&before, &spec)),
+        request: (spec != before.spec).then(|| PreparedUpdate::request(&before, &spec)),
         before,
         warnings: Vec::new(),
     })

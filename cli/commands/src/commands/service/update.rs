@@ -127,7 +127,13 @@ async fn prepare(
 ) -> Result<PreparedUpdate, Error> {
     let before = daemon.service(&args.service).await?;
     let mut spec = before.spec.clone();
-    let warnings = change::apply(&args.flags, &mut spec, environment)?;
+    let mut warnings = change::apply(&args.flags, &mut spec, environment)?;
+    if spec.is_stopped() {
+        warnings.push(format!(
+            "service {0} stays stopped; `muster start {0}` starts it",
+            spec.name
+        ));
+    }
     // Like `service scale`, do not resume a paused rollout if the number of replicas is
     // unchanged.
     let login = credentials.of_image(&spec.task.container.image);

@@ -10,6 +10,7 @@ use muster_types::{pin::short_digest, time::Timestamp};
 
 use super::objects;
 use crate::{
+    commands::project::current::stack_name,
     context::Context,
     error::Error,
     format::{
@@ -31,9 +32,9 @@ pub struct Args {
     /// Show all changed services, all digests and whole errors
     #[arg(long)]
     pub no_trunc: bool,
-    /// Name of the stack
+    /// Name of the stack (default: the project of this directory)
     #[arg(value_name = "STACK")]
-    pub stack: String,
+    pub stack: Option<String>,
 }
 
 const COLUMNS: &[Column] = &[
@@ -56,8 +57,8 @@ const DIGESTS_MAX: usize = 2;
 const ERROR_CHARS_MAX: usize = 60;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    super::deploy::check_name(&args.stack)?;
-    let name = &args.stack;
+    let name = &stack_name(args.stack.clone(), context)?;
+    super::deploy::check_name(name)?;
     let daemon = context.connect().await?;
     let history = objects::revisions(&daemon, name).await?.pop();
     let revisions = history.unwrap_or_default().revisions;

@@ -5,16 +5,20 @@ use muster_proto::v1;
 use muster_types::parse::QuotedInput;
 
 use crate::{
-    commands::service::logs::{self, LogFlags},
+    commands::{
+        project::{current::stack_name, names::find_in_stack},
+        service::logs::{self, LogFlags},
+    },
     context::Context,
     error::Error,
-    view::ServiceView,
 };
 
 /// Show the logs of a stack's services in order of time
 ///
 /// Each line begins with its task. Lines that a container wrote to stderr go to stderr. --follow
 /// includes services that a later deployment adds, unless services are named. Ctrl-C stops it.
+///
+/// The logs are those of the current tasks. A service that has crashed, completed or been stopped shows its last task.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack logs shop
@@ -23,9 +27,12 @@ use crate::{
 pub struct Args {
     #[command(flatten)]
     pub flags: LogFlags,
-    /// Name of the stack
+    /// Also show earlier tasks and migrations; --since, --until and --search imply it
+    #[arg(short, long)]
+    pub all: bool,
+    /// Name of the stack (default: the project of this directory)
     #[arg(value_name = "STACK")]
-    pub stack: String,
+    pub stack: Option<String>,
     /// Services to show, like web or shop_web (default: all)
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,
@@ -33,33 +40,24 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.flags.check()?;
+    let stack = stack_name(args.stack, context)?;
     let daemon = context.connect().await?;
-    let services = super::services_of(&daemon, &args.stack).await?;
+    let services = super::services_of(&daemon, &stack).await?;
     let mut service_names = Vec::new();
     for name in &args.services {
-        service_names.push(full_name(&services, &args.stack, name)?);
+        let Some(service) = find_in_stack(&services, &stack, name) else {
+            return Err(Error::Failed(format!(
+                "stack {stack} has no service {}; `muster stack services {stack}` lists them",
+                QuotedInput(name)
+            )));
+        };
+        service_names.push(service.spec.name.clone());
     }
     let scope = v1::ServiceLogsRequest {
-        stack: args.stack.clone(),
+        stack,
         stack_services: service_names,
+        only_current: !args.all && !args.flags.searches_history(),
         ..v1::ServiceLogsRequest::default()
     };
     logs::print(scope, &args.flags, &daemon, context).await
-}
-
-/// Finds a service by its name in the Compose file, or else by its full name.
-fn full_name(services: &[ServiceView], stack: &str, name: &str) -> Result<String, Error> {
-    let prefixed_name = muster_compose::stack::service_name(stack, name);
-    for candidate in [prefixed_name, name.to_owned()] {
-        if services
-            .iter()
-            .any(|service| service.spec.name == candidate)
-        {
-            return Ok(candidate);
-        }
-    }
-    Err(Error::Failed(format!(
-        "stack {stack} has no service {}; `muster stack services {stack}` lists them",
-        QuotedInput(name)
-    )))
 }

@@ -6,9 +6,12 @@
 use clap::builder::ArgPredicate;
 
 use crate::{
-    commands::service::{
-        self,
-        tasks::{TaskFlags, TaskHistory},
+    commands::{
+        project::current::stack_name,
+        service::{
+            self,
+            tasks::{TaskFlags, TaskHistory},
+        },
     },
     context::Context,
     error::Error,
@@ -35,14 +38,15 @@ pub struct Args {
     pub all: bool,
     #[command(flatten)]
     pub shape: TaskFlags,
-    /// Name of the stack
+    /// Name of the stack (default: the project of this directory)
     #[arg(value_name = "STACK")]
-    pub stack: String,
+    pub stack: Option<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let stack = stack_name(args.stack, context)?;
     let daemon = context.connect().await?;
-    let services = super::services_of(&daemon, &args.stack).await?;
+    let services = super::services_of(&daemon, &stack).await?;
     let history = if args.all || args.shape.list.quiet || !args.shape.filter.is_empty() {
         TaskHistory::Full
     } else {

@@ -31,9 +31,25 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    remove_stacks(&args.stacks, RemovalOutput::Names, &daemon, context).await
+}
+
+/// What is printed for each removed object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::commands) enum RemovalOutput {
+    Names,
+    Sentences,
+}
+
+pub(in crate::commands) async fn remove_stacks(
+    names: &[String],
+    output: RemovalOutput,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     // Deleting the revisions also stops a deployment in progress, which could create further objects.
     let mut stacks = Vec::new();
-    for stack in &args.stacks {
+    for stack in names {
         let request = v1::ForgetStackRequest {
             stack: stack.clone(),
         };
@@ -41,8 +57,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         let had_revisions = response.into_inner().existed;
         stacks.push((stack, had_revisions));
     }
-    let objects = objects::all(&daemon).await?;
-    let closed_routes = ClosedRoutes::read(&daemon).await;
+    let objects = objects::all(daemon).await?;
+    let closed_routes = ClosedRoutes::read(daemon).await;
     let mut batch = BatchOutcome::default();
     for (stack, had_revisions) in stacks {
         let stack_objects: Vec<_> = objects
@@ -53,21 +69,22 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             batch.note(Err(super::no_such_stack(stack)), context.out)?;
         }
         for object in stack_objects {
-            remove_object(object, &daemon, &mut batch, context).await?;
+            remove_object(object, output, daemon, &mut batch, context).await?;
         }
-        if has_grants(stack, &daemon).await {
+        if has_grants(stack, daemon).await {
             context.out.note(format_args!(
                 "the grants of {stack} stay; `muster stack allow {stack}` lists them"
             ));
         }
     }
-    closed_routes.warn_of_new(&daemon, context.out).await;
+    closed_routes.warn_of_new(daemon, context.out).await;
     batch.outcome()
 }
 
-/// Removes one object and prints its name, or records in `batch` why it stays.
+/// Removes one object and prints a line, or records in `batch` why it stays.
 async fn remove_object(
     object: &StackObject,
+    output: RemovalOutput,
     daemon: &Daemon,
     batch: &mut BatchOutcome,
     context: &mut Context<'_>,
@@ -85,7 +102,11 @@ async fn remove_object(
             return Ok(());
         }
     };
-    let outcome = removal.and_then(|()| context.out.line(name));
+    let line = match output {
+        RemovalOutput::Names => name.clone(),
+        RemovalOutput::Sentences => format!("removed {}", description(object)),
+    };
+    let outcome = removal.and_then(|()| context.out.line(line));
     batch.note(outcome, context.out)?;
     Ok(())
 }
@@ -112,14 +133,8 @@ pub(in crate::commands) async fn describe(
 ) -> Result<Vec<String>, Error> {
     let mut lines = Vec::new();
     for object in objects::all(daemon).await? {
-        if object.stack != stack {
-            continue;
-        }
-        match object.kind {
-            ObjectKind::Service { .. } => lines.push(format!("service {}", object.name)),
-            ObjectKind::Network => lines.push(format!("network {}", object.name)),
-            ObjectKind::File(kind) => lines.push(format!("{kind} {}", object.name)),
-            ObjectKind::RotatedSecret => {}
+        if object.stack == stack && object.kind != ObjectKind::RotatedSecret {
+            lines.push(description(&object));
         }
     }
     let histories = objects::revisions(daemon, "").await?;
@@ -129,7 +144,18 @@ pub(in crate::commands) async fn describe(
     Ok(lines)
 }
 
-async fn remove_service(id: &str, daemon: &Daemon) -> Result<(), Error> {
+/// Returns text such as `service shop_web`.
+fn description(object: &StackObject) -> String {
+    let name = &object.name;
+    match &object.kind {
+        ObjectKind::Service { .. } => format!("service {name}"),
+        ObjectKind::Network => format!("network {name}"),
+        ObjectKind::File(kind) => format!("{kind} {name}"),
+        ObjectKind::RotatedSecret => format!("secret {name}"),
+    }
+}
+
+pub(in crate::commands) async fn remove_service(id: &str, daemon: &Daemon) -> Result<(), Error> {
     let request = v1::RemoveServiceRequest { id: id.to_owned() };
     daemon.control().remove_service(request).await?;
     Ok(())

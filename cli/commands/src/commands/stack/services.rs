@@ -4,7 +4,11 @@
 use muster_compose::stack::NAMESPACE_LABEL;
 
 use crate::{
-    commands::service, context::Context, error::Error, filter::Filter, format::list::ListFlags,
+    commands::{project::current::stack_name, service},
+    context::Context,
+    error::Error,
+    filter::Filter,
+    format::list::ListFlags,
 };
 
 /// List the services of a stack
@@ -23,15 +27,16 @@ pub struct Args {
     /// Show full ids and images
     #[arg(long)]
     pub no_trunc: bool,
-    /// Name of the stack
+    /// Name of the stack (default: the project of this directory)
     #[arg(value_name = "STACK")]
-    pub stack: String,
+    pub stack: Option<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let stack = stack_name(args.stack, context)?;
     let daemon = context.connect().await?;
-    super::services_of(&daemon, &args.stack).await?;
-    let stack_filter = format!("label={NAMESPACE_LABEL}={}", args.stack);
+    super::services_of(&daemon, &stack).await?;
+    let stack_filter = format!("label={NAMESPACE_LABEL}={stack}");
     let mut filter = args.filter;
     filter.push(stack_filter.parse().map_err(Error::Usage)?);
     let args = service::ls::Args {

@@ -68,7 +68,7 @@ impl Daemon {
 
     /// Fails if the leader would delete the data of a removed volume at once, as version 0.3 does. Only a leader that
     /// keeps such data responds with a list of former data.
-    pub(super) async fn check_keeps_removed_data(&self) -> Result<(), Error> {
+    pub(in crate::commands) async fn check_keeps_removed_data(&self) -> Result<(), Error> {
         let request = v1::ListClusterVolumesRequest {
             // No volume has this name, so no node has anything to measure.
             names: vec![String::new()],

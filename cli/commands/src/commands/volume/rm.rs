@@ -162,7 +162,7 @@ async fn check_removes_only_selected_items(
 }
 
 /// Sends the request and prints its warnings. Repeats it while the volume's last tasks are still stopping.
-pub(super) async fn send_removal(
+pub(in crate::commands) async fn send_removal(
     daemon: &Daemon,
     request: &v1::DeleteVolumeRequest,
     out: &mut Out,

@@ -35,10 +35,11 @@ fn a_tip_names_the_equivalent_of_dockers_command_or_flag() {
         ("swarm ca --rotate", "use `muster ca`"),
         ("ca --rotate", "use `muster ca rotate`"),
         (
-            "compose up",
-            "use `muster up` and `muster down`, which read the same files; `muster stack` has the \
-             other commands",
+            "compose watch",
+            "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; \
+             `muster stack` has the others",
         ),
+        ("compose pull", "use `muster up --pull always`"),
         (
             "stack up -c compose.yml shop",
             "use `muster up` for a project of Docker Compose, or `muster stack deploy` for a stack \

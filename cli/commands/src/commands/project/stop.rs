@@ -1,0 +1,162 @@
+//! `muster stop` marks services as [stopped](muster_types::project::stopped), and waits until their tasks have exited.
+
+use std::time::Duration;
+
+use muster_proto::v1;
+use muster_types::{service::ServiceSpec, task_state::TaskState};
+use tokio::time::Instant;
+
+use super::{ProjectFlags, names::ServiceNames};
+use crate::{
+    commands::service::update::PreparedUpdate,
+    connect::{Daemon, retry},
+    context::Context,
+    error::Error,
+    view::ServiceView,
+};
+
+/// Delay between two checks of the tasks.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time that a task may take to exit beyond its grace period. It covers the draining of its connections.
+const EXIT_MARGIN: Duration = Duration::from_mins(2);
+
+/// Stop services of the project, and keep them stopped
+///
+/// A service stops before those that it depends on. It keeps its settings, its volumes and the logs of its last tasks,
+/// and a job skips its schedule. Files outside of volumes are lost with their task.
+///
+/// `muster start` starts it again, and so does a `muster up` that includes it.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stop
+  muster stop web worker")]
+pub struct Args {
+    #[command(flatten)]
+    pub project: ProjectFlags,
+    /// Show what would be stopped, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Services to stop, like web or shop_web (default: all of the active profiles)
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let names = ServiceNames::read(&args.project, &daemon, context).await?;
+    let services = names.select_or_active(&args.services, context)?;
+    let mut waves = names.in_waves(services);
+    waves.reverse();
+    if args.dry_run {
+        for service in waves.iter().flatten() {
+            if !service.spec.is_stopped() {
+                let name = &service.spec.name;
+                context.out.line(format_args!("stop service {name}"))?;
+            }
+        }
+        return Ok(());
+    }
+    for wave in &waves {
+        for service in wave {
+            let (_, response) = update(&daemon, &service.id, ServiceSpec::stop).await?;
+            context.out.warn(&response.warnings);
+        }
+        check_leader_stops(wave, &daemon).await?;
+        for service in wave {
+            wait_for_exit(service, &daemon, context).await?;
+            let name = &service.spec.name;
+            context.out.line(format_args!("stopped service {name}"))?;
+            context.out.flush()?;
+        }
+    }
+    Ok(())
+}
+
+/// Edits the spec of a service, and returns the service as it was. Sends nothing if the spec stays the same, because
+/// such an update would resume a paused rollout.
+pub(super) async fn update(
+    daemon: &Daemon,
+    id: &str,
+    edit: impl Fn(&mut ServiceSpec),
+) -> Result<(ServiceView, v1::UpdateServiceResponse), Error> {
+    let attempt = async || -> Result<(ServiceView, v1::UpdateServiceResponse), Error> {
+        let before = daemon.service(id).await?;
+        let mut spec = before.spec.clone();
+        edit(&mut spec);
+        let response = if spec == before.spec {
+            v1::UpdateServiceResponse {
+                version: before.version,
+                warnings: Vec::new(),
+            }
+        } else {
+            let request = PreparedUpdate::request(&before, &spec);
+            daemon.control().update_service(request).await?.into_inner()
+        };
+        Ok((before, response))
+    };
+    retry::when_overtaken(attempt).await
+}
+
+/// Fails if the leader takes the mark for an ordinary label, as version 0.3 does. The mark is then removed, or the
+/// services would stop in the middle of the upgrade.
+async fn check_leader_stops(wave: &[&ServiceView], daemon: &Daemon) -> Result<(), Error> {
+    let request = v1::ListServicesRequest {};
+    let response = daemon.control().list_services(request).await?.into_inner();
+    let mut is_ignored = false;
+    for summary in response.services {
+        if let Some(service) = summary.service.filter(|_| summary.desired > 0) {
+            is_ignored |= ServiceView::try_from(service)?.spec.is_stopped();
+        }
+    }
+    if !is_ignored {
+        return Ok(());
+    }
+    for service in wave {
+        update(daemon, &service.id, ServiceSpec::start).await?;
+    }
+    Err(Error::Failed(
+        "nothing was stopped: the leader runs a version before 0.4; upgrade all managers, or use \
+         `muster service scale`"
+            .to_owned(),
+    ))
+}
+
+async fn wait_for_exit(
+    service: &ServiceView,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let name = &service.spec.name;
+    let deadline = Instant::now() + service.spec.task.container.stop_grace_period + EXIT_MARGIN;
+    loop {
+        let request = v1::ListTasksRequest {
+            service_id: service.id.clone(),
+            node_id: String::new(),
+        };
+        let mut tasks = daemon.tasks(request).await?;
+        tasks.retain(|task| {
+            let state = task.status.state;
+            task.is_active() || (state >= TaskState::Starting && !state.is_final())
+        });
+        let Some(task) = tasks.iter().find(|task| !task.is_lost()) else {
+            let warnings: Vec<String> = tasks
+                .iter()
+                .map(|task| {
+                    format!(
+                        "the node of {} is down, so it may run until that node returns",
+                        task.name()
+                    )
+                })
+                .collect();
+            context.out.warn(&warnings);
+            return Ok(());
+        };
+        if Instant::now() >= deadline {
+            return Err(Error::Failed(format!(
+                "task {} has not exited; check it with `muster service ps {name}`, and repeat this command",
+                task.name()
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
