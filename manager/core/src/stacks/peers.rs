@@ -28,10 +28,11 @@ pub(super) fn is_project(release: &Release) -> bool {
     services.any(|service| service.spec.is_of_project())
 }
 
-/// Returns whether no revision of the stack has worked with this service.
+/// Returns whether the last working revision has not started this service.
 pub(super) fn is_new(stack: &Stack, name: &str) -> bool {
     let last_deployed = stack.last_deployed();
-    last_deployed.is_none_or(|revision| !revision.release.services.contains_key(name))
+    let service = last_deployed.and_then(|revision| revision.release.services.get(name));
+    service.is_none_or(|service| service.spec.is_only_created())
 }
 
 /// Returns whether the service may be failing only because another service of `release` is not up yet. That needs a

@@ -225,6 +225,7 @@ impl Comparison<'_> {
                 && let Some(job) = self.state.service_named(&change.name)
                 && job.run.is_some()
                 && job.schedule().is_none()
+                && !job.spec.is_stopped()
                 && progress::summary(self.state, job, self.down).is_ready()
             {
                 let spec = release::resolved(self.state, service, self.target, false);
@@ -238,7 +239,7 @@ impl Comparison<'_> {
                     change.after = Some(Box::new(spec));
                 }
             }
-            if !change.is_kept() {
+            if !change.is_kept() && !service.spec.is_stopped() {
                 let dependencies = service.depends_on.iter();
                 awaited.extend(dependencies.filter(|name| !service.only_started.contains(name)));
             }
@@ -319,6 +320,7 @@ impl Comparison<'_> {
         let tasks = || self.state.tasks_of_service(existing.id);
         !spec.mode.is_job()
             && spec.mode.replicas() != Some(0)
+            && !spec.is_stopped()
             && !spec.template().has_container_of(&existing.template)
             && tasks().any(|task| task.status.state == TaskState::Complete)
             && tasks().all(|task| task.status.state.is_final())
