@@ -91,6 +91,7 @@ rights! {
     Stacks/WatchStack: Viewer, Read, "stack history";
     Stacks/ForgetStack: Deployer, Change, "stack rm";
     Stacks/FindProject: Deployer, Read, "up";
+    Stacks/MoveStack: Admin, Change, "stack move";
     Routes/ListRoutes: Viewer, Read, "route ls";
     Routes/MoveRoute: Admin, Change, "route move";
     Routes/GetRoutingSettings: Viewer, Read, "cluster inspect";

@@ -35,7 +35,10 @@ pub use self::{
     operations::{OperationCommand, SettingsChange},
     routing::{DnsCommand, RoutingCommand},
     runs::{ImageCommand, PruneScope, RunCommand},
-    stacks::{BeginDeployment, KnownServices, ReleaseSource, Schedule, StackCommand, StepEvent},
+    stacks::{
+        BeginDeployment, HomeCommand, KnownServices, ReleaseSource, Schedule, StackCommand,
+        StepEvent,
+    },
     volumes::VolumeCommand,
 };
 use crate::action::Action;

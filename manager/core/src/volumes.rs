@@ -10,6 +10,7 @@
 pub mod backup_settings;
 pub mod constrained;
 pub mod effects;
+pub mod homes;
 pub mod host_storage;
 pub mod image_volumes;
 pub(crate) mod operation_tasks;
@@ -304,11 +305,11 @@ pub(crate) fn has_left(state: &State, task: &Task) -> bool {
         .any(|volume| volume.node != task.node_id && task.fence.0 < volume.since.0)
 }
 
-/// Returns whether the task stays on its drained node until a move of its volume stops it.
+/// Returns whether the task stays on its drained node until its own volumes, or those of its project, have moved.
 pub(crate) fn leaves_with_volume(state: &State, task: &Task) -> bool {
     task.node_id
         .is_some_and(|node| state.operations().evacuates(node))
-        && is_pinned(state, task)
+        && (is_pinned(state, task) || homes::is_beside_data(state, task))
 }
 
 /// The services and tasks that use one volume.

@@ -126,6 +126,7 @@ fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::Cluster
         }
     });
     let stacks = state.stacks().map(|stack| v1::Stack {
+        home: None,
         name: stack.name.clone(),
         revisions: stack
             .revisions

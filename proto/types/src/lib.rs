@@ -24,6 +24,7 @@ pub mod engine_options;
 pub mod event;
 pub mod file;
 pub mod health;
+pub mod home;
 pub mod host_storage;
 pub mod id;
 pub mod isolation;

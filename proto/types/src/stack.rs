@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     file::{FileKind, FilePin, FileSpec, SealedContent},
+    home::StackMove,
     id::{FileId, ServiceId},
     network::NetworkSpec,
     progress::ServiceChange,
@@ -46,6 +47,12 @@ pub struct Stack {
     /// them may be gone.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rolled_back: BTreeMap<String, Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_move: Option<StackMove>,
+    /// A deployment has found the project together at its home, or a move has brought it there. Version 0.3 spread
+    /// projects over the nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_together: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

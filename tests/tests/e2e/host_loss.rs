@@ -98,7 +98,8 @@ services:
   www: {<<: *app, depends_on: [web]}
   migrate: {image: 'app:1', command: 'sleep 0', depends_on: [db], deploy: {mode: replicated-job}}
   db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
-volumes: {db: }";
+volumes: {db: }
+x-muster: {spread: true}";
 
 #[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn the_check_names_each_gap_until_it_is_closed() {

@@ -17,6 +17,7 @@ pub mod logs;
 pub mod ls;
 pub(super) mod objects;
 pub mod ps;
+pub mod relocate;
 pub mod rm;
 pub mod rollback;
 pub mod services;
@@ -40,6 +41,7 @@ pub enum Command {
     Logs(logs::Args),
     #[command(visible_alias = "list")]
     Ls(ls::Args),
+    Move(relocate::Args),
     Ps(ps::Args),
     #[command(visible_aliases = ["remove", "down"])]
     Rm(rm::Args),
@@ -58,6 +60,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Rollback(args) => rollback::run(args, context).await,
         Command::Logs(args) => logs::run(args, context).await,
         Command::Ls(args) => ls::run(args, context).await,
+        Command::Move(args) => relocate::run(args, context).await,
         Command::Ps(args) => ps::run(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
         Command::Services(args) => services::run(args, context).await,

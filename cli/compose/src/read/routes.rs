@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use muster_types::{
     canary::CanaryAnalysis,
     file::FileKind,
+    home::SPREAD_LABEL,
     parse,
     route::options,
     service::{MAY_STOP_LABEL, REPLICAS_MAX, ServiceSpec},
@@ -27,6 +28,10 @@ pub(super) fn read(
     if let Some(may_stop) = extension.truth("may_stop", findings) {
         spec.labels
             .insert(MAY_STOP_LABEL.to_owned(), may_stop.to_string());
+    }
+    if let Some(spread) = extension.truth("spread", findings) {
+        spec.labels
+            .insert(SPREAD_LABEL.to_owned(), spread.to_string());
     }
     let path = extension.path("routes");
     for node in extension.list("routes", findings) {

@@ -6,6 +6,7 @@
 //! - A stack always keeps its latest revision, and the last one that was deployed completely.
 
 mod contents;
+mod home;
 mod step;
 
 use std::sync::Arc;
@@ -100,7 +101,15 @@ pub(super) fn apply(
                 .failure
                 .clone_from(failure);
         }
-        StackCommand::Forget { stack } => _ = state.stacks.rows.remove(stack),
+        StackCommand::Home { stack, command } => {
+            home::apply(state, stamp, stack, command, touched)?
+        }
+        StackCommand::Forget { stack } => {
+            let forgotten = state.stacks.rows.remove(stack);
+            if let Some(latest_move) = forgotten.as_ref().and_then(|row| row.latest_move.as_ref()) {
+                home::touch_tasks(latest_move, touched);
+            }
+        }
     }
     touched.stacks = true;
     Ok(stamp.version())
@@ -123,8 +132,9 @@ fn begin_rollback(
     })
 }
 
-/// Stops all deployments. In a recovered or restored state, their remaining steps may be long outdated.
+/// Stops all deployments and moves. In a recovered or restored state, their remaining steps may be long outdated.
 pub(crate) fn interrupt_deployments(state: &mut State) {
+    home::interrupt_moves(state);
     for row in state.stacks.rows.values_mut().filter(|row| row.is_active()) {
         let failure = StepFailure::new(&row.name, FailureReason::Interrupted, "");
         finish(Arc::make_mut(row), Some(Box::new(failure)));
@@ -217,6 +227,8 @@ fn begin(
         contents: [].into(),
         rotated: [].into(),
         rolled_back: [].into(),
+        latest_move: None,
+        was_together: false,
     });
     if row.is_active() {
         match source {

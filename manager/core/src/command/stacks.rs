@@ -2,14 +2,15 @@
 //! command is the version of the template that it creates.
 
 use muster_types::{
-    id::{NetworkId, RequestId, ServiceId},
+    home::{MoveCause, MoveStep},
+    id::{NetworkId, NodeId, RequestId, ServiceId},
     stack::{DeploymentStep, OnFailure, ReleaseFile, StepFailure},
     time::Timestamp,
     version::Version,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::state::ReleasePart;
+use crate::state::{OperationSpec, ReleasePart};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum StackCommand {
@@ -19,7 +20,9 @@ pub enum StackCommand {
         parts: Vec<ReleasePart>,
     },
     /// Drops an upload whose `Begin` never came.
-    Discard { upload: RequestId },
+    Discard {
+        upload: RequestId,
+    },
     /// Records a revision, and creates its networks, secrets and configs.
     Begin(Box<BeginDeployment>),
     /// Rejected unless the stack is still at the deployment, and the step is in the state before the event.
@@ -37,12 +40,39 @@ pub enum StackCommand {
         rollback: Option<Schedule>,
     },
     /// Forgets the revisions, and stops a deployment. The objects stay.
-    Forget { stack: String },
+    Forget {
+        stack: String,
+    },
     /// Records whether the routes of the revision work that this deployment has finished.
     NoteRoutes {
         stack: String,
         deployment: Version,
         failure: Option<Box<StepFailure>>,
+    },
+    Home {
+        stack: String,
+        command: HomeCommand,
+    },
+}
+
+/// A command with a `version` is rejected unless the stack's move is in progress, and has that version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum HomeCommand {
+    /// Sets [`muster_types::stack::Stack::was_together`].
+    NoteTogether,
+    BeginMove {
+        to: NodeId,
+        cause: MoveCause,
+        step: MoveStep,
+    },
+    /// Begins the operation, and records it in the move.
+    MoveVolumes {
+        version: Version,
+        spec: Box<OperationSpec>,
+    },
+    AdvanceMove {
+        version: Version,
+        step: MoveStep,
     },
 }
 

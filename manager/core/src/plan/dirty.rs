@@ -129,11 +129,16 @@ pub(super) fn migrating(state: &State) -> BTreeSet<ServiceId> {
     let drained = state
         .nodes()
         .filter(|node| node.spec.availability == Availability::Drain);
+    let called_home = state
+        .stacks()
+        .filter_map(|stack| stack.latest_move.as_ref())
+        .flat_map(|latest_move| latest_move.step.tasks());
     drained
         .flat_map(|node| state.tasks_of_node(node.id))
         .filter(|task| task.is_active() || awaits_successor(state, task))
         .chain(state.moving_tasks())
         .map(|task| task.service_id)
+        .chain(called_home.map(|moved| moved.service))
         .collect()
 }
 

@@ -15,8 +15,8 @@ pub(super) enum Disruption {
     NodeDown,
     /// Its node went down with many others. The task stays as it is until more is known.
     Outage,
-    /// Its node is drained or shutting down, a rebalance moves the task, or the volumes of its sidecars have moved. It
-    /// runs and has to leave its node.
+    /// Its node is drained or shutting down, a rebalance or a move of its stack takes the task elsewhere, or the
+    /// volumes of its sidecars have moved. It runs and has to leave its node.
     Migration,
 }
 
@@ -49,7 +49,10 @@ pub(super) fn disruption(
         && awaited_until(pass, service, task).is_none();
     let is_apart =
         of_sidecars.is_some_and(|(home, own)| home != own) && !volumes::is_pinned(state, task);
-    let must_leave = is_drained || is_apart || pass.is_shutting_down(task.node_id);
+    let must_leave = is_drained
+        || is_apart
+        || pass.is_shutting_down(task.node_id)
+        || volumes::homes::is_called_home(state, service, task);
     (must_leave || pass.destination(task).is_some()).then_some(Disruption::Migration)
 }
 

@@ -171,13 +171,16 @@ fn replicated<'a>(
     let wanted = count(replicas);
     let excess = existing.saturating_sub(wanted.max(count(kept)));
     // A new deployment begins with the lowest slots, which must have the volumes that are in use now. Sidecars
-    // need the first slot.
+    // need the first slot, and so does the home of a project.
     let state = pass.draft.state();
     let is_sidecar = |other: &Service| {
         other.spec.task.container.options.network_of.as_ref() == Some(&service.spec.name)
     };
-    let needs_lowest =
-        || crate::volumes::has_slot_volumes(state, service) || state.services().any(is_sidecar);
+    let needs_lowest = || {
+        crate::volumes::has_slot_volumes(state, service)
+            || crate::volumes::homes::belongs_at_home(state, service, Slot::Number(1))
+            || state.services().any(is_sidecar)
+    };
     let too_many = if excess > 0 && needs_lowest() {
         slots
             .values()

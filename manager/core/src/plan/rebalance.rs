@@ -9,7 +9,8 @@
 //! The scheduler's own order decides what is better: first the spread of each service over its
 //! preferences and nodes, then the number of tasks on each node. Each move is a strict improvement
 //! so that repeated rebalances converge. One rebalance moves no task twice, and it does not
-//! use room that its own moves give back. It chooses only nodes that pass all filters.
+//! use room that its own moves give back. It chooses only nodes that pass all filters, and leaves
+//! the tasks that belong at the home of their project.
 
 use std::{
     cmp::Reverse,
@@ -34,7 +35,7 @@ use super::{
     rollout,
     schedule::{MoveGain, Placer},
 };
-use crate::{cluster::liveness::Liveness, command::Move, state::State};
+use crate::{cluster::liveness::Liveness, command::Move, state::State, volumes::homes};
 
 /// Maximum number of moves in one rebalance. Each of them starts a task on another node. Further
 /// moves need another request.
@@ -285,6 +286,12 @@ impl<'a> RebalanceCandidate<'a> {
             tasks
                 .values_mut()
                 .for_each(|tasks| tasks.retain(|task| task.id != primary.id));
+        }
+        // A project moves only as a whole.
+        if !is_pinned {
+            for tasks in tasks.values_mut() {
+                tasks.retain(|task| !homes::belongs_at_home(state, service, task.slot));
+            }
         }
         Some(Self {
             service,

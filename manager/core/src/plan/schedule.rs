@@ -21,6 +21,7 @@ mod filter;
 mod focus;
 mod footprint;
 mod former_room;
+pub mod home;
 mod offer;
 mod ranking;
 mod score;
@@ -66,7 +67,7 @@ use super::draft::Draft;
 use crate::{
     cluster::liveness::Liveness,
     state::{State, counts::NodeUse},
-    volumes::operation_tasks,
+    volumes::{homes::Application, operation_tasks},
 };
 
 /// Returns whether the node may get a task of this service, regardless of its free resources. This
@@ -162,6 +163,8 @@ pub struct Placer<'a> {
     common: Option<Ranking>,
     /// Services that were queried recently, the latest at the end. At most [`FOCUSES_MAX`].
     focuses: Vec<ServiceCache<'a>>,
+    /// What belongs at the homes of the stacks that were queried, by their names.
+    applications: BTreeMap<&'a str, Arc<Application<'a>>>,
 }
 
 impl<'a> Placer<'a> {
@@ -178,6 +181,7 @@ impl<'a> Placer<'a> {
             seats: None,
             common: None,
             focuses: Vec::new(),
+            applications: BTreeMap::new(),
         }
     }
 
@@ -216,7 +220,7 @@ impl<'a> Placer<'a> {
                 Some(node) => {
                     self.decide_among(service, template, slot, Some((node, false)), start)
                 }
-                None => self.place_unpinned(draft.pins(), service, template, slot, start),
+                None => self.place_unpinned(draft, service, template, slot, start),
             };
         };
         let mut mounted = crate::volumes::of_slot(self.state, service, template, slot);

@@ -284,7 +284,11 @@ fn migration_of(
     let leaves = match availability {
         // A node that is down has lost its tasks, which are replaced.
         Some(Availability::Drain) => !pass.is_down(left.node_id),
-        Some(Availability::Active | Availability::Pause) | None => pass.destination(left).is_some(),
+        Some(Availability::Active | Availability::Pause) | None => {
+            pass.destination(left).is_some()
+                || crate::volumes::homes::is_called_home(pass.draft.state(), service, left)
+                    && !pass.is_down(left.node_id)
+        }
     };
     // The task was marked for shutdown for this successor. The later state of its node does not matter,
     // with one exception. If the node was removed before another node took the successor, the task

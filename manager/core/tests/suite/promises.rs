@@ -459,7 +459,11 @@ fn order(service: &Service) -> UpdateOrder {
 /// Returns true if the task serves and has to leave its node.
 fn leaves(state: &State, task: &Task) -> bool {
     let node = task.node_id.and_then(|node| state.node(node));
+    let service = state.service(task.service_id);
     let is_marked = task.moves_to.is_some()
+        || service.is_some_and(|service| {
+            muster_core::volumes::homes::is_called_home(state, service, task)
+        })
         || node.is_none_or(|node| node.spec.availability == Availability::Drain);
     is_marked && task.is_active() && task.status.state == TaskState::Running
 }

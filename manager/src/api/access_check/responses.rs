@@ -424,6 +424,10 @@ impl TokenView<'_> {
         for revision in stacks.iter_mut().flat_map(|stack| &mut stack.revisions) {
             self.failure(&mut revision.failure);
         }
+        for home in stacks.iter_mut().filter_map(|stack| stack.home.as_mut()) {
+            self.sentences(&mut home.apart);
+            self.sentences(home.latest_move.as_mut().map(|latest| &mut latest.error));
+        }
     }
 
     fn event(&self, event: &mut v1::Event) -> bool {

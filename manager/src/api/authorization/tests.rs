@@ -259,6 +259,7 @@ fn each_method_lists_its_allowed_callers() {
         Stacks/FindProject: manager, local
         Stacks/ForgetStack: manager, local
         Stacks/ListStacks: manager, local
+        Stacks/MoveStack: manager, local
         Stacks/PlanStack: manager, local
         Stacks/WatchStack: manager, local
         VolumeData/Export: manager, local

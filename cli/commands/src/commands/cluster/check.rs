@@ -6,13 +6,16 @@ use muster_proto::v1::{self, loss_effect::Outcome};
 use muster_types::{parse, placement::NodeField, show, time::Timestamp};
 use serde_json::{Value, json};
 
-use crate::{connect::Daemon, context::Context, error::Error, format::text::one_line};
+use crate::{
+    commands::stack::relocate, connect::Daemon, context::Context, error::Error,
+    format::text::one_line,
+};
 
 /// Show what the loss of each node would do
 ///
 /// Runs the scheduler on a copy of the cluster without that node, and changes nothing. Lists the
 /// services that stop, run with fewer replicas or restart elsewhere, the age of each volume's
-/// backup, and the step that closes each gap.
+/// backup, and the step that closes each gap. It also names the move that brings a scattered stack together.
 ///
 /// Exits with 1 if a loss would stop a service, overload a node or take the managers' quorum, or if
 /// the result is unknown. A service with the label muster.may_stop=true may stop.
@@ -78,10 +81,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         by: by.clone().unwrap_or_default(),
         is_quick: false,
     };
-    let losses = query(&context.connect().await?, request).await?;
+    let daemon = context.connect().await?;
+    let losses = query(&daemon, request).await?;
+    let advice = relocate::advice(&daemon).await?;
     let lines = match args.format {
-        CheckFormat::Json => losses.iter().map(|loss| object(loss).to_string()).collect(),
-        CheckFormat::Table => lines(&losses, by.as_deref().unwrap_or("node")),
+        CheckFormat::Json => {
+            for line in advice {
+                context.out.note(line);
+            }
+            losses.iter().map(|loss| object(loss).to_string()).collect()
+        }
+        CheckFormat::Table => [advice, lines(&losses, by.as_deref().unwrap_or("node"))].concat(),
     };
     lines
         .into_iter()

@@ -1,4 +1,4 @@
-//! `muster stack ls` lists the stacks with their latest revision and their health.
+//! `muster stack ls` lists the stacks with their latest revision, their health and their home.
 //!
 //! A stack is listed if it has a revision or any object. A secret with content from `muster secret update` does not
 //! count, because it outlives its stack.
@@ -14,6 +14,7 @@ use muster_types::{
 use super::{
     history,
     objects::{self, ObjectKind},
+    relocate,
 };
 use crate::{
     commands::status,
@@ -22,7 +23,7 @@ use crate::{
     format::list::{Column, List, ListFlags},
 };
 
-/// List stacks with their health
+/// List stacks with their health and their home
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack ls
@@ -37,6 +38,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Services", "SERVICES"),
     Column::new("Revision", "REVISION"),
     Column::new("Health", "HEALTH"),
+    Column::new("Home", "HOME"),
 ];
 
 #[derive(Debug, Default)]
@@ -46,6 +48,7 @@ struct StackRow {
     is_held: bool,
     problems: usize,
     latest_revision: Option<v1::StackRevision>,
+    home: v1::StackHome,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -63,7 +66,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     for mut stack in objects::revisions(&daemon, "").await? {
-        stacks.entry(stack.name).or_default().latest_revision = stack.revisions.pop();
+        let row = stacks.entry(stack.name).or_default();
+        row.latest_revision = stack.revisions.pop();
+        row.home = stack.home.unwrap_or_default();
     }
     let problems = status::problems(&daemon).await?;
     let knows_problems = !problems.iter().any(hides_other_problems);
@@ -108,8 +113,19 @@ impl StackRow {
             self.services.to_string(),
             revision_number,
             self.health(knows_problems),
+            self.home_cell(),
         ]
     }
+
+    fn home_cell(&self) -> String {
+        let node = &self.home.node;
+        match relocate::active_move(&self.home) {
+            Some(active) => format!("moving to {}", active.node),
+            None if self.home.apart.is_empty() => node.clone(),
+            None => format!("{node} (scattered)"),
+        }
+    }
+
     /// Returns the cell of the column `HEALTH`. The problems are unknown without a leader, or on a locked manager.
     fn health(&self, knows_problems: bool) -> String {
         if let Some(revision) = &self.latest_revision

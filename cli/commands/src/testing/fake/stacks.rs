@@ -50,6 +50,13 @@ impl Stacks for FakeDaemon {
         Ok(Response::new(v1::FindProjectResponse::default()))
     }
 
+    async fn move_stack(
+        &self,
+        _request: Request<v1::MoveStackRequest>,
+    ) -> RpcResult<v1::MoveStackResponse> {
+        Ok(Response::new(v1::MoveStackResponse { id: 1 }))
+    }
+
     async fn forget_stack(
         &self,
         _request: Request<v1::ForgetStackRequest>,

@@ -188,7 +188,7 @@ fn stacks_without_revisions_are_listed_and_removed() {
     }
     expect![[r#"
         $ stack ls
-        NAME      SERVICES   REVISION   HEALTH
+        NAME      SERVICES   REVISION   HEALTH    HOME
         shop      2                     healthy
         exit code 0
         $ stack services shop

@@ -10,17 +10,19 @@ use muster_types::{
 };
 
 use super::{Placer, StartCondition, pins};
+use crate::plan::draft::Draft;
 
 impl Placer<'_> {
     /// A task that binds volumes makes a lasting choice, also for the services that will mount them later.
     pub(super) fn place_unpinned(
         &mut self,
-        pins: &pins::Pins<'_>,
+        draft: &Draft<'_>,
         service: &Service,
         template: &Arc<Template>,
         slot: Slot,
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
+        let pins = draft.pins();
         if let Some(node) = pins.node_in_swarm(service, slot) {
             let placed = self.decide_among(service, template, slot, Some((node, false)), start);
             // On another node, it would start without its data.
@@ -56,6 +58,10 @@ impl Placer<'_> {
         let joint = pins
             .with_joint_constraints(service, template, slot)
             .map(Arc::new);
+        let demanded = joint.as_ref().unwrap_or(template);
+        if let Some(placed) = self.place_by_home(draft, service, demanded, slot, start) {
+            return placed;
+        }
         let mut rejected = None;
         for template in joint.iter().chain([template]) {
             let best = self.decide(service, template, slot, start);

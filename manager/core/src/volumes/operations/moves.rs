@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - The volumes that one slot mounts on one node move together.
+//! - A drain moves the volumes of a stack's home together, if any node takes them all.
 //! - A target must take the volumes together with all their tasks.
 //! - Drains begin a move only while no other move is active.
 
@@ -31,12 +32,16 @@ use crate::{
     cluster::liveness::ClusterView,
     plan::{IdSource, schedule, schedule::Placer},
     rejection::OperationError,
-    services::{members, progress},
+    services::{constraints, members, progress},
     state::{
         OperationFailure, OperationKind, OperationSpec, OperationStep, State, VolumeOperation,
     },
     volumes,
-    volumes::{node_name, operation_tasks::tasks_with},
+    volumes::{
+        homes::{self, Application},
+        node_name,
+        operation_tasks::tasks_with,
+    },
 };
 
 /// Delay before a drain tries a node again. It doubles with each failure, up to about an hour.
@@ -63,11 +68,17 @@ impl<'a> VolumeGroup<'a> {
     /// Returns the group of the volume `name`. Volumes that are on another node are left out.
     #[must_use]
     pub fn of(state: &'a State, name: &str) -> Self {
+        Self::of_all(state, vec![name.to_owned()])
+    }
+
+    /// Returns one group with all these volumes. It adds only volumes on the node of the first.
+    #[must_use]
+    pub fn of_all(state: &'a State, names: Vec<String>) -> Self {
         let node_of = |name: &str| state.volumes().get(name).and_then(|volume| volume.node);
-        let node = node_of(name);
+        let node = names.first().and_then(|name| node_of(name));
         let mut slots = slots(state);
         let mut group = Self {
-            names: vec![name.to_owned()],
+            names,
             services: Vec::new(),
         };
         while let Some(index) = slots
@@ -87,6 +98,15 @@ impl<'a> VolumeGroup<'a> {
 
     fn name(&self) -> String {
         self.names.first().cloned().unwrap_or_default()
+    }
+
+    /// Returns whether the constraints of all services with these volumes allow the node.
+    #[must_use]
+    pub fn suits(&self, state: &State, node: NodeId) -> bool {
+        state.node(node).is_some_and(|node| {
+            let mut services = self.services.iter();
+            services.all(|service| constraints::check(&service.template, node).is_ok())
+        })
     }
 
     /// Returns the newest task of each slot that should run with the volumes.
@@ -466,6 +486,39 @@ fn is_starting_elsewhere(view: ClusterView<'_>, task: &Task, drained: NodeId) ->
             .any(|volume| volume.node == Some(drained))
 }
 
+/// Returns the volumes that leave the drained node with this one. If they belong at the home of a stack, it also
+/// returns all nodes, the best new home first.
+fn drained_group<'a>(
+    view: ClusterView<'a>,
+    node: NodeId,
+    name: &str,
+) -> (VolumeGroup<'a>, Vec<NodeId>) {
+    let state = view.state;
+    let group = VolumeGroup::of(state, name);
+    let application = group
+        .services
+        .iter()
+        .filter_map(|service| homes::stack_of(state, service))
+        .map(|stack| Application::of(state, stack))
+        .find(|application| application.volumes(state).contains_key(name));
+    let Some(application) = application else {
+        return (group, Vec::new());
+    };
+    let preferred = schedule::home::successors(view, &application, node);
+    let mut names = vec![name.to_owned()];
+    for (other, other_node) in application.volumes(state) {
+        if other_node == node && other != name {
+            names.push(other);
+        }
+    }
+    let whole = VolumeGroup::of_all(state, names);
+    if whole.targets(view).is_ok() {
+        (whole, preferred)
+    } else {
+        (group, preferred)
+    }
+}
+
 /// Returns the move of a volume of a drained node, or why it does not begin now.
 fn drain_move(
     view: ClusterView<'_>,
@@ -497,23 +550,24 @@ fn drain_move(
         .filter(is_attempt)
         .filter_map(|operation| Some((operation, operation.failure.as_ref()?)))
         .collect();
-    let group = VolumeGroup::of(state, name);
+    let (group, preferred) = drained_group(view, node, name);
     let failures_at = |to: NodeId| {
         failed
             .iter()
             .filter(|(operation, _)| operation.spec.target() == Some(to))
             .count()
     };
-    let targets = group
-        .targets(view)
-        .map_err(|error| {
-            (
-                ProgressState::Stuck,
-                format!("{error}, or drain with --keep-volumes"),
-            )
-        })?
-        .into_iter();
-    let to = targets.min_by_key(|to| failures_at(*to)).unwrap_or(node);
+    let mut targets = group.targets(view).map_err(|error| {
+        (
+            ProgressState::Stuck,
+            format!("{error}, or drain with --keep-volumes"),
+        )
+    })?;
+    targets.sort_by_cached_key(|to| preferred.iter().position(|node| node == to));
+    let to = targets
+        .into_iter()
+        .min_by_key(|to| failures_at(*to))
+        .unwrap_or(node);
     if let Some((last, failure)) = failed.first() {
         let delay = failures_at(to)
             .checked_sub(1)

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use muster_core::{
-    command::{BeginDeployment, ReleaseSource, Schedule, StackCommand, StepEvent},
+    command::{BeginDeployment, HomeCommand, ReleaseSource, Schedule, StackCommand, StepEvent},
     state::{ReleasePart, State},
 };
 use muster_types::{
     file::{FileKind, FilePin, FileSpec, SealedContent},
-    id::{FileId, NetworkId, RequestId, ServiceId},
+    home::{MoveCause, MoveStep},
+    id::{FileId, NetworkId, NodeId, RequestId, ServiceId},
     stack::{
         DeploymentStep, FailureReason, OnFailure, ReleaseFile, ReleaseService, StepAction,
         StepFailure, StepState,
@@ -125,6 +126,22 @@ pub(super) fn command() -> impl Strategy<Value = StackCommand> {
             StackCommand::Finish { stack, deployment, failure: fails.then(failure), rollback }
         }),
         1 => Just(StackCommand::Forget { stack: STACK.to_owned() }),
+        1 => home_command().prop_map(|command| StackCommand::Home { stack: STACK.to_owned(), command }),
+    ]
+}
+
+fn home_command() -> impl Strategy<Value = HomeCommand> {
+    prop_oneof![
+        Just(HomeCommand::NoteTogether),
+        (1..4_u128).prop_map(|node| HomeCommand::BeginMove {
+            to: NodeId::from_bits(node),
+            cause: MoveCause::Request,
+            step: MoveStep::Volumes(None),
+        }),
+        index().prop_map(|version| HomeCommand::AdvanceMove {
+            version: Version(version),
+            step: MoveStep::Done,
+        }),
     ]
 }
 
@@ -141,6 +158,7 @@ pub(super) fn inform(state: &State, command: &mut StackCommand) {
         }
         StackCommand::Upload { .. }
         | StackCommand::Discard { .. }
+        | StackCommand::Home { .. }
         | StackCommand::Forget { .. } => {}
     }
 }

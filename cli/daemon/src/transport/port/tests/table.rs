@@ -262,6 +262,7 @@ async fn every_rpc_by_every_caller() {
         Stacks/WatchStack: manager, local
         Stacks/ForgetStack: manager, local
         Stacks/FindProject: manager, local
+        Stacks/MoveStack: manager, local
         Routes/ListRoutes: manager, local
         Routes/MoveRoute: manager, local
         Routes/GetRoutingSettings: manager, local
