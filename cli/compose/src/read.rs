@@ -141,6 +141,13 @@ impl Project {
         if let Some(extension) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
             stack.pauses_on_failure = pauses_on_failure(&extension, findings).unwrap_or_default();
             stack.context = extension.text("context", findings).map(str::to_owned);
+            if extension.truth("spread", findings) == Some(true) {
+                for service in stack.services.values_mut() {
+                    let key = muster_types::home::SPREAD_LABEL.to_owned();
+                    let label = service.spec.labels.entry(key);
+                    label.or_insert_with(|| "true".to_owned());
+                }
+            }
         }
         self.dependencies(&mut stack, findings);
         // The names of links and of containers come later, because each of them has to stand for one service.

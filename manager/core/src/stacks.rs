@@ -14,6 +14,7 @@
 
 mod conflict;
 mod driver;
+pub mod home_notes;
 mod limits;
 mod order;
 mod peers;

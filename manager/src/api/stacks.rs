@@ -6,6 +6,7 @@
 
 mod admission;
 mod contents;
+mod homes;
 mod project;
 mod selection;
 pub(super) mod show;
@@ -166,7 +167,7 @@ impl stacks_server::Stacks for StacksApi {
     ) -> RpcResult<v1::ListStacksResponse> {
         self.handle.up_to_date().await?;
         let name = request.into_inner().stack;
-        let stacks = self.handle.replica.read(|state| {
+        let mut stacks = self.handle.replica.read(|state| {
             if name.is_empty() {
                 state
                     .stacks()
@@ -180,7 +181,17 @@ impl stacks_server::Stacks for StacksApi {
                     .collect::<Vec<_>>()
             }
         });
+        self.add_homes(&mut stacks);
         Ok(Response::new(v1::ListStacksResponse { stacks }))
+    }
+
+    async fn move_stack(
+        &self,
+        request: Request<v1::MoveStackRequest>,
+    ) -> RpcResult<v1::MoveStackResponse> {
+        let context = self.handle.context(&request)?;
+        let begun = self.begin_move(context, request.into_inner()).await;
+        begun.map(Response::new)
     }
 
     type WatchStackStream = Streamed<v1::WatchStackResponse>;

@@ -3,6 +3,7 @@
 mod api;
 mod commands;
 mod daily;
+mod home;
 mod includes;
 mod peers;
 mod select;

@@ -23,7 +23,7 @@ pub(super) const ROOT: Keys = &[
     ),
 ];
 
-pub(super) const ROOT_MUSTER: Keys = &[("context", Read), ("on_failure", Read)];
+pub(super) const ROOT_MUSTER: Keys = &[("context", Read), ("on_failure", Read), ("spread", Read)];
 
 pub(super) const SERVICE_MUSTER: Keys = &[
     ("routes", Read),
@@ -31,6 +31,7 @@ pub(super) const SERVICE_MUSTER: Keys = &[
     ("schedule", Read),
     ("before_update", Read),
     ("may_stop", Read),
+    ("spread", Read),
     ("ready", Read),
     ("primary", Read),
     ("max_unavailable", Read),

@@ -232,6 +232,8 @@ pub enum PlanNote {
          revision; --restore-secrets brings that back"
     )]
     SecretKept(String),
+    #[error(transparent)]
+    Home(super::home_notes::HomeNote),
 }
 
 /// Returns a conflict for each external secret or config of the request that does not exist.

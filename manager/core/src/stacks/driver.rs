@@ -32,6 +32,7 @@ use crate::{
     services::progress::Down,
     stacks::release,
     state::State,
+    volumes::operations::stack_moves,
 };
 
 /// Time after which an upload without a deployment is dropped. Its parts follow each other within seconds.
@@ -50,7 +51,9 @@ impl DeploymentDriver {
     /// Returns whether [`DeploymentDriver::advance`] may have anything to do.
     #[must_use]
     pub fn has_work(state: &State) -> bool {
-        !state.stacks.uploads.is_empty() || state.stacks().any(Stack::is_active)
+        !state.stacks.uploads.is_empty()
+            || state.stacks().any(Stack::is_active)
+            || stack_moves::is_any_active(state)
     }
 
     /// Returns commands that are independent of each other. `elapsed` is the age of the driver, on a clock that
@@ -67,6 +70,7 @@ impl DeploymentDriver {
             .filter(|(_, upload)| upload.updated_at + UPLOAD_TIMEOUT <= cluster.now)
             .map(|(upload, _)| StackCommand::Discard { upload: *upload })
             .collect();
+        let moving = stack_moves::advance(cluster, ids, &mut commands);
         let down = plan::down(cluster.liveness);
         let mut active = BTreeSet::new();
         for stack in state.stacks().filter(|stack| stack.is_active()) {
@@ -86,6 +90,8 @@ impl DeploymentDriver {
                 }
             };
             match finished {
+                Some(StackCommand::Finish { failure: None, .. })
+                    if moving.contains(stack.name.as_str()) => {}
                 Some(finish) => commands.push(finish),
                 None => self.advance_steps(&view, stack, ids, &mut commands),
             }

@@ -20,7 +20,7 @@ use muster_types::{
 };
 
 use super::{
-    Conflict, PlanNote, conflict,
+    Conflict, PlanNote, conflict, home_notes,
     schedule::{Comparison, Difference},
 };
 use crate::{
@@ -35,7 +35,7 @@ use crate::{
         selection::{DeploySelection, with_dependencies_among},
     },
     state::{ReleasePart, State},
-    volumes::{effects, effects::DataEffect},
+    volumes::{effects, effects::DataEffect, operations::stack_moves},
 };
 
 #[derive(Clone, Debug, Default)]
@@ -119,7 +119,8 @@ pub fn plan_deploy(
         && state
             .stack(stack)
             .and_then(Stack::latest)
-            .is_some_and(is_recorded);
+            .is_some_and(is_recorded)
+        && !home_notes::has_rejoining_tasks(view, stack);
     let source = (!is_noop).then(|| ReleaseSource::New {
         upload: None,
         parts: release_parts(&target, request),
@@ -415,6 +416,10 @@ fn build_plan(
     let result = simulation
         .as_ref()
         .map(|simulation| Box::new(simulation.state().clone()));
+    if let Some(after) = &result {
+        let about_home = home_notes::of(view, after, stack);
+        notes.extend(about_home.into_iter().map(PlanNote::Home));
+    }
     let tasks = simulation.map(Simulation::finish).unwrap_or_default();
     let before = service_specs(current);
     let after = service_specs(comparison.target);
@@ -486,6 +491,15 @@ fn simulate(view: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulation
         &mut simulation,
         Command::Stack(StackCommand::Begin(Box::new(begin.clone()))),
     )?;
+    let begun = ClusterView {
+        state: simulation.state(),
+        ..view
+    };
+    let row = begun.state.stack(stack);
+    if let Some(command) = row.and_then(|row| stack_moves::of_deployment(begun, row)) {
+        apply(&mut simulation, Command::Stack(command))?;
+        simulation.settle();
+    }
     for wave in waves(&begin.schedule.steps) {
         for step in wave {
             apply(&mut simulation, start_step(stack, deployment, step))?;

@@ -24,4 +24,5 @@ pub mod groups;
 pub mod moves;
 pub mod origins;
 pub mod returns;
+pub mod stack_moves;
 pub mod verification;

@@ -3,6 +3,7 @@
 mod admission;
 mod data;
 mod harness;
+mod homes;
 mod paths;
 mod peers;
 mod rollbacks;

@@ -139,6 +139,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         }
         Rpc::WatchStack => with!(|it: WatchStackRequest| check.stack(&it.stack)),
         Rpc::ForgetStack => with!(|it: ForgetStackRequest| check.stack(&it.stack)),
+        Rpc::MoveStack => with!(|it: MoveStackRequest| check.stack(&it.stack)),
         Rpc::FindProject => with!(|it: FindProjectRequest| check.stack(&it.stack)),
         Rpc::CompareRevision => with!(|it: CompareRevisionRequest| check.stack(&it.stack)),
         Rpc::GetUsage => with!(|it: UsageRequest| it

@@ -93,6 +93,7 @@ pub(super) fn stack(state: &State, stack: &Stack, revisions: usize) -> v1::Stack
         .iter()
         .skip(stack.revisions.len().saturating_sub(revisions));
     v1::Stack {
+        home: None,
         name: stack.name.clone(),
         revisions: shown
             .map(|stored| revision_with_images(state, stored))
