@@ -4,6 +4,7 @@
 //! Values of a wrong type stay as they are, and the step that reads them reports them.
 
 mod ports;
+mod scalars;
 mod volumes;
 
 use std::path::{Component, PathBuf};
@@ -15,7 +16,7 @@ use crate::{
     Dialect,
     finding::{Findings, Location},
     words,
-    yaml::{Map, Node, Value},
+    yaml::{Map, Node, SizeBudget, Value},
 };
 
 /// Properties of the file that a value is in.
@@ -64,7 +65,15 @@ impl FileContext {
 }
 
 /// Changes a whole file.
-pub fn file(root: &mut Node, origin: &FileContext, findings: &mut Findings) {
+pub fn file(
+    root: &mut Node,
+    origin: &FileContext,
+    budget: &mut SizeBudget,
+    findings: &mut Findings,
+) {
+    if origin.dialect == Dialect::Compose {
+        scalars::all(root, findings);
+    }
     let Some(root) = root.as_map_mut() else {
         return;
     };
@@ -75,7 +84,7 @@ pub fn file(root: &mut Node, origin: &FileContext, findings: &mut Findings) {
         for (name, entry) in entries.iter_mut() {
             let path = format!("{key}.{name}");
             match key.as_str() {
-                "services" => service(entry, &path, origin, findings),
+                "services" => service(entry, &path, origin, budget, findings),
                 "networks" | "volumes" | "secrets" | "configs" => {
                     resource(entry, &path, origin, findings)
                 }
@@ -92,7 +101,6 @@ fn resource(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Fi
     if let Some(file) = map.get_mut("file") {
         origin.absolute(file);
     }
-    volumes::record_device(map, origin);
     if let Some(options) = map.get_mut("driver_opts").and_then(Node::as_map_mut) {
         device(options, origin);
     }
@@ -127,7 +135,13 @@ fn device(options: &mut Map, origin: &FileContext) {
     }
 }
 
-fn service(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Findings) {
+fn service(
+    node: &mut Node,
+    path: &str,
+    origin: &FileContext,
+    budget: &mut SizeBudget,
+    findings: &mut Findings,
+) {
     let Some(map) = node.as_map_mut() else { return };
     for key in ["environment", "labels", "sysctls", "annotations"] {
         mapping(map, key, path, findings);
@@ -136,7 +150,15 @@ fn service(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Fin
         mapping(deploy, "labels", path, findings);
     }
     for key in ["command", "entrypoint"] {
-        command(map, key, path, findings);
+        if let Some(node) = map.get_mut(key) {
+            command(
+                node,
+                &format!("{path}.{key}"),
+                origin.dialect,
+                budget,
+                findings,
+            );
+        }
     }
     for key in [
         "dns",
@@ -160,7 +182,12 @@ fn service(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Fin
     items(map, "secrets", |node| wrap(node, "source"));
     items(map, "configs", |node| wrap(node, "source"));
     names(map, "depends_on", path, findings, |at| {
-        Node::map(at, [("condition", Node::text(at, "service_started"))])
+        let mut settings = vec![("condition", Node::text(at, "service_started"))];
+        // In Docker Compose, the short form also overrides `required: false` of an earlier file.
+        if origin.dialect == Dialect::Compose {
+            settings.push(("required", Node::plain(at, "true")));
+        }
+        Node::map(at, settings)
     });
     names(map, "networks", path, findings, |at| {
         Node::new(at, Value::Null)
@@ -279,19 +306,40 @@ fn mapping(map: &mut Map, key: &str, path: &str, findings: &mut Findings) {
 }
 
 /// Splits a command line into words.
-fn command(map: &mut Map, key: &str, path: &str, findings: &mut Findings) {
-    let Some(node) = map.get_mut(key) else { return };
+fn command(
+    node: &mut Node,
+    path: &str,
+    dialect: Dialect,
+    budget: &mut SizeBudget,
+    findings: &mut Findings,
+) {
+    let at = node.at;
     let Some(line) = node.as_text() else { return };
-    match words::split(line) {
-        Ok(words) => {
-            let words = words.into_iter().map(|word| Node::text(node.at, word));
-            node.value = Value::List(words.collect());
-        }
-        Err(wrong) => {
-            findings.error(node.at, &format!("{path}.{key}"), wrong);
-            node.value = Value::Null;
-        }
+    // Variables can turn a short line into millions of words.
+    if !budget.take_for_expansion(line.split_whitespace().count(), 0, at, findings) {
+        node.value = Value::Null;
+        return;
     }
+    let words = match dialect {
+        Dialect::Swarm => words::split(line),
+        Dialect::Compose => words::split_as_compose(line).map(|command| {
+            if let Some(operator) = command.operator {
+                let text = format!(
+                    "the command ends before {operator}, as in `docker compose`, because no shell runs it; \
+                     write sh -c '...' around it"
+                );
+                findings.warning(at, path, text);
+            }
+            command.words
+        }),
+    };
+    node.value = match words {
+        Ok(words) => Value::List(words.into_iter().map(|word| Node::text(at, word)).collect()),
+        Err(wrong) => {
+            findings.error(at, path, wrong);
+            Value::Null
+        }
+    };
 }
 
 fn env_file(node: &mut Node, origin: &FileContext) {

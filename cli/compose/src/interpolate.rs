@@ -5,8 +5,10 @@
 //! OP   = ":-" | "-" | ":?" | "?" | ":+" | "+"
 //! ```
 //!
-//! A word can contain variables. The input is read from left to right, and never twice, so the time
-//! grows with its size.
+//! A word can contain variables. It is only read if it is used. Each value that is looked up counts against the
+//! project's [`SizeBudget`] before it is copied.
+
+use crate::{Dialect, yaml::SizeBudget};
 
 /// Maximum number of variables inside of each other.
 const DEPTH_MAX: usize = 16;
@@ -36,6 +38,10 @@ pub enum InterpolationError {
     Malformed(String),
     #[error("there are more than {DEPTH_MAX} variables inside of each other; simplify the value")]
     Deep,
+    #[error("{0} does not end in its line; put the lines into a variable of an env file")]
+    Multiline(String),
+    #[error("{}", SizeBudget::expansion_error())]
+    TooLarge,
 }
 
 /// Returns the value of a variable.
@@ -44,24 +50,25 @@ pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// Replaces the variables of a string.
 pub fn expand(
     text: &str,
+    dialect: Dialect,
     lookup: Lookup<'_>,
+    budget: &mut SizeBudget,
     notes: &mut Vec<InterpolationWarning>,
 ) -> Result<String, InterpolationError> {
-    if !text.contains('$') {
-        return Ok(text.to_owned());
-    }
-    let mut reader = Interpolator {
-        rest: text,
+    let mut interpolator = Interpolator {
+        dialect,
         lookup,
+        budget,
         notes,
     };
-    reader.text(0, true)
+    interpolator.text(text, 0)
 }
 
-struct Interpolator<'a, 'b> {
-    rest: &'a str,
-    lookup: Lookup<'b>,
-    notes: &'b mut Vec<InterpolationWarning>,
+struct Interpolator<'a> {
+    dialect: Dialect,
+    lookup: Lookup<'a>,
+    budget: &'a mut SizeBudget,
+    notes: &'a mut Vec<InterpolationWarning>,
 }
 
 fn name_length(text: &str) -> usize {
@@ -81,132 +88,169 @@ fn shown(text: &str) -> String {
     line[..end].chars().take(40).collect()
 }
 
-impl<'a> Interpolator<'a, '_> {
-    /// Reads to the end of the input, or at a depth to the brace that closes the word. Words that
-    /// are not `used` are checked, but their variables have no effect.
-    fn text(&mut self, depth: usize, used: bool) -> Result<String, InterpolationError> {
-        let mut out = String::new();
-        let mut braces = 0_usize;
-        loop {
-            let stop = |c: char| c == '$' || depth > 0 && matches!(c, '{' | '}');
-            let Some(at) = self.rest.find(stop) else {
-                out.push_str(self.rest);
-                self.rest = "";
-                return Ok(out);
-            };
-            out.push_str(&self.rest[..at]);
-            self.rest = &self.rest[at..];
-            match self.rest.as_bytes() {
-                [b'}', ..] if braces == 0 => return Ok(out),
-                [b'$', ..] => out.push_str(&self.variable(depth, used)?),
-                [brace, ..] => {
-                    braces = if *brace == b'{' {
-                        braces + 1
-                    } else {
-                        braces - 1
-                    };
-                    out.push(char::from(*brace));
-                    self.rest = &self.rest[1..];
-                }
-                [] => return Ok(out),
-            }
+/// Returns the position of the brace that ends a word, after any pairs of braces inside of it.
+fn balanced_end(word: &str) -> Option<usize> {
+    let mut open_braces = 0_usize;
+    for (at, byte) in word.bytes().enumerate() {
+        match byte {
+            b'}' if open_braces == 0 => return Some(at),
+            b'}' => open_braces -= 1,
+            b'{' => open_braces += 1,
+            _ => {}
         }
     }
+    None
+}
 
-    /// Reads what begins with a dollar sign.
-    fn variable(&mut self, depth: usize, used: bool) -> Result<String, InterpolationError> {
-        let whole = self.rest;
+/// Returns the position of the brace that ends a word in Docker Compose. It does not count the character after an
+/// opening brace. If the braces then do not pair up, the word ends at the last brace of the line.
+fn compose_end(word: &str) -> Option<usize> {
+    let mut open_braces = 0_usize;
+    let mut last_brace = None;
+    let mut is_skipped = false;
+    for (at, byte) in word.bytes().enumerate() {
+        match byte {
+            b'\n' => break,
+            b'}' if is_skipped => last_brace = Some(at),
+            b'}' if open_braces == 0 => return Some(at),
+            b'}' => {
+                open_braces -= 1;
+                last_brace = Some(at);
+            }
+            b'{' if !is_skipped => open_braces += 1,
+            _ => {}
+        }
+        is_skipped = byte == b'{' && !is_skipped;
+    }
+    last_brace
+}
+
+impl Interpolator<'_> {
+    /// Expands a string, or a word inside of `depth` variables.
+    fn text(&mut self, text: &str, depth: usize) -> Result<String, InterpolationError> {
+        let mut out = String::new();
+        let mut rest = text;
+        while let Some(at) = rest.find('$') {
+            out.push_str(&rest[..at]);
+            let (value, after) = self.variable(&rest[at..], depth)?;
+            out.push_str(&value);
+            rest = after;
+        }
+        out.push_str(rest);
+        Ok(out)
+    }
+
+    /// Reads what begins with a dollar sign. Returns its value, and the input after it.
+    fn variable<'t>(
+        &mut self,
+        whole: &'t str,
+        depth: usize,
+    ) -> Result<(String, &'t str), InterpolationError> {
         let after = &whole[1..];
         if let Some(rest) = after.strip_prefix('$') {
-            self.rest = rest;
-            return Ok("$".to_owned());
+            return Ok(("$".to_owned(), rest));
         }
-        if let Some(inside) = after.strip_prefix('{') {
-            return self.braced(whole, inside, depth, used);
+        if after.starts_with('{') {
+            return self.braced(whole, depth);
         }
-        let length = name_length(after);
-        self.rest = &after[length..];
-        if length == 0 {
-            return Ok("$".to_owned());
+        let (name, rest) = after.split_at(name_length(after));
+        if name.is_empty() {
+            return Ok(("$".to_owned(), rest));
         }
-        if used && self.rest.starts_with('-') {
-            self.notes.push(InterpolationWarning::Differs(format!(
-                "${}-",
-                &after[..length]
-            )));
+        if rest.starts_with('-') {
+            self.notes
+                .push(InterpolationWarning::Differs(format!("${name}-")));
         }
-        Ok(self.value(&after[..length], used))
+        Ok((self.value_or_empty(name)?, rest))
     }
 
-    fn value(&mut self, name: &str, used: bool) -> String {
+    fn value(&mut self, name: &str) -> Result<Option<String>, InterpolationError> {
         let value = (self.lookup)(name);
-        if value.is_none() && used {
+        if !self.budget.take(0, value.as_ref().map_or(0, String::len)) {
+            return Err(InterpolationError::TooLarge);
+        }
+        Ok(value)
+    }
+
+    fn value_or_empty(&mut self, name: &str) -> Result<String, InterpolationError> {
+        let value = self.value(name)?;
+        if value.is_none() {
             self.notes
                 .push(InterpolationWarning::Unset(name.to_owned()));
         }
-        value.unwrap_or_default()
+        Ok(value.unwrap_or_default())
     }
 
-    fn braced(
+    /// Reads what begins with `${`.
+    fn braced<'t>(
         &mut self,
-        whole: &'a str,
-        inside: &'a str,
+        whole: &'t str,
         depth: usize,
-        used: bool,
-    ) -> Result<String, InterpolationError> {
-        let length = name_length(inside);
-        let (name, rest) = inside.split_at(length);
-        if length == 0 {
+    ) -> Result<(String, &'t str), InterpolationError> {
+        let inside = &whole[2..];
+        let (name, rest) = inside.split_at(name_length(inside));
+        if name.is_empty() {
             return Err(InterpolationError::Malformed(shown(whole)));
         }
         if let Some(rest) = rest.strip_prefix('}') {
-            self.rest = rest;
-            return Ok(self.value(name, used));
+            return Ok((self.value_or_empty(name)?, rest));
         }
-        let (counts_empty, operator) = match rest.strip_prefix(':') {
-            Some(operator) => (true, operator),
-            None => (false, rest),
-        };
-        let kind = operator.bytes().next().filter(|b| b"-?+".contains(b));
-        let Some(kind) = kind else {
-            let is_open = !rest.contains('}');
-            return Err(if is_open {
-                InterpolationError::Open(shown(whole))
-            } else {
+        let counts_empty = rest.starts_with(':');
+        let operator = rest.strip_prefix(':').unwrap_or(rest);
+        let Some(kind) = operator.bytes().next().filter(|b| b"-?+".contains(b)) else {
+            return Err(if rest.contains('}') {
                 InterpolationError::Malformed(shown(whole))
+            } else {
+                InterpolationError::Open(shown(whole))
             });
         };
         if depth >= DEPTH_MAX {
             return Err(InterpolationError::Deep);
         }
-        self.rest = &operator[1..];
-        let value = (self.lookup)(name).filter(|value| !counts_empty || !value.is_empty());
-        let takes_word = used && (value.is_none() != (kind == b'+'));
-        let is_nested = self
-            .rest
+        let (word, rest) = self.split_word(whole, &operator[1..])?;
+        let value = self
+            .value(name)?
+            .filter(|value| !counts_empty || !value.is_empty());
+        let takes_word = value.is_some() == (kind == b'+');
+        if !takes_word {
+            return Ok((value.unwrap_or_default(), rest));
+        }
+        let expanded = self.text(word, depth + 1)?;
+        if word
             .find(['$', '}'])
-            .is_some_and(|at| self.rest[at..].starts_with("${"));
-        let word = self.text(depth + 1, takes_word)?;
-        self.rest = self
-            .rest
-            .strip_prefix('}')
-            .ok_or_else(|| InterpolationError::Open(shown(whole)))?;
-        if takes_word && is_nested {
+            .is_some_and(|at| word[at..].starts_with("${"))
+        {
             self.notes.push(InterpolationWarning::Differs(shown(whole)));
         }
-        match (kind, value) {
-            (b'+', Some(_)) => Ok(word),
-            (b'+', None) => Ok(String::new()),
-            (b'?', None) if used => Err(InterpolationError::Required {
+        if kind == b'?' {
+            return Err(InterpolationError::Required {
                 name: name.to_owned(),
-                message: if word.is_empty() {
+                message: if expanded.is_empty() {
                     "it is not set".to_owned()
                 } else {
-                    word
+                    expanded
                 },
-            }),
-            (_, Some(value)) => Ok(value),
-            (_, None) => Ok(word),
+            });
+        }
+        Ok((expanded, rest))
+    }
+
+    /// Splits the input after the operator of the variable `whole` into the word and what follows its closing brace.
+    fn split_word<'t>(
+        &self,
+        whole: &str,
+        input: &'t str,
+    ) -> Result<(&'t str, &'t str), InterpolationError> {
+        let end = match self.dialect {
+            Dialect::Swarm => balanced_end(input),
+            Dialect::Compose => compose_end(input),
+        };
+        match end {
+            Some(end) => Ok((&input[..end], &input[end + 1..])),
+            None if balanced_end(input).is_some() => {
+                Err(InterpolationError::Multiline(shown(whole)))
+            }
+            None => Err(InterpolationError::Open(shown(whole))),
         }
     }
 }
@@ -227,7 +271,35 @@ mod tests {
     }
 
     fn read(text: &str) -> Result<String, InterpolationError> {
-        expand(text, &lookup, &mut Vec::new())
+        read_as(text, Dialect::Swarm)
+    }
+
+    fn read_as(text: &str, dialect: Dialect) -> Result<String, InterpolationError> {
+        expand(
+            text,
+            dialect,
+            &lookup,
+            &mut SizeBudget::default(),
+            &mut Vec::new(),
+        )
+    }
+
+    #[test]
+    fn a_word_ends_where_its_dialect_ends_it() {
+        for (text, swarm, compose) in [
+            ("${GONE:-{}}", "{}", "{}"),
+            ("${GONE:-{{.Name}}}", "{{.Name}}", "{{.Name}}"),
+            ("${X:-{{.Name}}}", "x", "x}"),
+            ("${X:-{}} ${X}!", "x x!", "x!"),
+            ("${X:-${1}}", "x", "x"),
+        ] {
+            assert_eq!(read_as(text, Dialect::Swarm).as_deref(), Ok(swarm));
+            assert_eq!(read_as(text, Dialect::Compose).as_deref(), Ok(compose));
+        }
+        assert_eq!(
+            read_as("${GONE:-a\nb}", Dialect::Compose),
+            Err(InterpolationError::Multiline("${GONE:-a".to_owned()))
+        );
     }
 
     #[test]
@@ -291,7 +363,7 @@ mod tests {
             );
         }
         assert_eq!(
-            read(&"${GONE:-".repeat(100_000)),
+            read(&("${GONE:-".repeat(100_000) + &"}".repeat(100_000))),
             Err(InterpolationError::Deep)
         );
     }
@@ -299,7 +371,15 @@ mod tests {
     #[test]
     fn unset_variables_and_differences_are_noted_where_they_matter() {
         let mut notes = Vec::new();
-        expand("$GONE ${X:-$AWAY} $X-b ${GONE:-${X}}", &lookup, &mut notes).unwrap();
+        let text = "$GONE ${X:-$AWAY} $X-b ${GONE:-${X}}";
+        expand(
+            text,
+            Dialect::Swarm,
+            &lookup,
+            &mut SizeBudget::default(),
+            &mut notes,
+        )
+        .unwrap();
         assert_eq!(
             notes,
             [
@@ -314,6 +394,7 @@ mod tests {
         #[test]
         fn any_text_is_survived(text in "[${}:?+\\-XYé a]{0,40}") {
             let _ = read(&text);
+            let _ = read_as(&text, Dialect::Compose);
         }
 
         #[test]

@@ -3,6 +3,9 @@
 //! Mappings are merged by key and single values are replaced. Lists are appended, except for those
 //! whose entries have an identity, such as the target of a mount. `extends` and `include` merge in
 //! the same way.
+//!
+//! The dialect of Compose has the rules of `docker compose` itself, where those differ: an empty key keeps the earlier
+//! value, an entry that a list has already is not appended, and some lists have another identity.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -11,7 +14,10 @@ use std::{
 
 use muster_types::file::{FileKind, FileMount};
 
-use crate::yaml::{Map, MergeTag, Node, Value};
+use crate::{
+    Dialect,
+    yaml::{Map, MergeTag, Node, Value},
+};
 
 /// Position in the file, as far as it decides how to merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +34,14 @@ pub enum MergeContext {
     /// The networks of a service, and one of them.
     Attachments,
     Attachment,
+    /// The top-level networks, one of them, its `ipam`, and the `config` of that.
+    Networks,
+    Network,
+    Ipam,
+    Subnets,
+    Build,
+    /// A mapping such as `environment`, in which a name without a value has a meaning.
+    Pairs,
     /// The later value replaces the earlier one, also if both are lists.
     Replaced,
     /// A list whose entries have an identity.
@@ -50,12 +64,42 @@ pub enum MergeKey {
     Route,
     /// The value of this key.
     Field(&'static str),
+    /// The path of a device in the container.
+    Device,
     /// The string without its spaces.
     Whole,
 }
 
 impl MergeContext {
-    fn below(self, key: &str) -> Self {
+    fn below(self, key: &str, dialect: Dialect) -> Self {
+        match dialect {
+            Dialect::Swarm => self.common_below(key),
+            Dialect::Compose => self.compose_below(key),
+        }
+    }
+
+    fn compose_below(self, key: &str) -> Self {
+        match (self, key) {
+            (MergeContext::Root, "networks") => MergeContext::Networks,
+            (MergeContext::Networks, _) => MergeContext::Network,
+            (MergeContext::Network, "ipam") => MergeContext::Ipam,
+            (MergeContext::Ipam, "config") => MergeContext::Subnets,
+            (MergeContext::Service, "build") => MergeContext::Build,
+            (MergeContext::Service, "environment" | "labels" | "annotations" | "sysctls")
+            | (MergeContext::Build, "args" | "labels")
+            | (MergeContext::Deploy | MergeContext::Network, "labels") => MergeContext::Pairs,
+            (MergeContext::Pairs, _) => MergeContext::Replaced,
+            (MergeContext::Service, "dns_opt" | "security_opt") => {
+                MergeContext::Keyed(MergeKey::Whole)
+            }
+            (MergeContext::Service, "extra_hosts") => MergeContext::Other,
+            (MergeContext::Service, "devices") => MergeContext::Keyed(MergeKey::Device),
+            (MergeContext::Service, "env_file") => MergeContext::Keyed(MergeKey::Field("path")),
+            _ => self.common_below(key),
+        }
+    }
+
+    fn common_below(self, key: &str) -> Self {
         match (self, key) {
             (MergeContext::Root, "services") => MergeContext::Services,
             (MergeContext::Services, _) => MergeContext::Service,
@@ -100,7 +144,7 @@ impl MergeContext {
 
 /// Returns the later value over the earlier one.
 #[must_use]
-pub fn merge(base: Node, over: Node, spot: MergeContext) -> Node {
+pub fn merge(base: Node, over: Node, spot: MergeContext, dialect: Dialect) -> Node {
     if over.mark != MergeTag::None {
         return over;
     }
@@ -113,13 +157,19 @@ pub fn merge(base: Node, over: Node, spot: MergeContext) -> Node {
     }
     let mark = base.mark;
     let value = match (base.value, over.value) {
-        (Value::Map(base), Value::Map(over)) => Value::Map(maps(base, over, spot)),
+        (Value::Map(base), Value::Map(over)) => Value::Map(maps(base, over, spot, dialect)),
         (Value::List(base), Value::List(over)) => match spot {
             MergeContext::Replaced => Value::List(over),
             MergeContext::Keyed(MergeKey::Host) => Value::List(hosts(base, over)),
             MergeContext::Keyed(identity) => Value::List(keyed(base, over, identity)),
+            MergeContext::Subnets => Value::List(subnets(base, over)),
+            _ if dialect == Dialect::Compose => Value::List(with_new_entries(base, over)),
             _ => Value::List(base.into_iter().chain(over).collect()),
         },
+        (_, Value::Null) if dialect == Dialect::Compose && spot == MergeContext::Replaced => {
+            Value::Null
+        }
+        (base, Value::Null) if dialect == Dialect::Compose => base,
         // A key with nothing below adds nothing.
         (base @ (Value::Map(_) | Value::List(_)), Value::Null) => base,
         (_, over) => over,
@@ -132,7 +182,7 @@ pub fn merge(base: Node, over: Node, spot: MergeContext) -> Node {
     }
 }
 
-fn maps(mut base: Map, over: Map, spot: MergeContext) -> Map {
+fn maps(mut base: Map, over: Map, spot: MergeContext, dialect: Dialect) -> Map {
     if spot == MergeContext::Logging {
         let driver = |map: &Map| Some(map.get("driver")?.as_text()?.to_owned());
         if driver(&over).is_some_and(|over| driver(&base).is_some_and(|base| base != over)) {
@@ -141,12 +191,75 @@ fn maps(mut base: Map, over: Map, spot: MergeContext) -> Map {
     }
     for (key, node) in over {
         let merged = match base.remove(&key) {
-            Some(earlier) => merge(earlier, node, spot.below(&key)),
+            Some(earlier) => merge(earlier, node, spot.below(&key, dialect), dialect),
             None => node,
         };
         base.insert(key, merged);
     }
     base
+}
+
+/// Appends the later entries that the list does not have yet.
+fn with_new_entries(mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
+    let mut known: HashSet<String> = base.iter().map(content).collect();
+    base.extend(over.into_iter().filter(|node| known.insert(content(node))));
+    base
+}
+
+/// Returns a string that is the same for nodes with the same content.
+fn content(node: &Node) -> String {
+    match &node.value {
+        Value::Null => String::new(),
+        Value::Text(text) => format!("{}:{}", text.text.len(), text.text),
+        Value::List(list) => {
+            let entries: Vec<String> = list.iter().map(content).collect();
+            format!("[{}]", entries.join(","))
+        }
+        Value::Map(map) => {
+            let entries: Vec<String> = map
+                .iter()
+                .map(|(key, node)| format!("{key:?}={}", content(node)))
+                .collect();
+            format!("{{{}}}", entries.join(","))
+        }
+    }
+}
+
+/// Returns the later subnets. Each keeps the settings that it had in the earlier file.
+fn subnets(base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
+    let mut earlier: HashMap<String, Node> = base
+        .into_iter()
+        .map(|node| (key(&node, MergeKey::Field("subnet")), node))
+        .collect();
+    let mut merged = Vec::new();
+    for node in over {
+        merged.push(
+            match earlier.remove(&key(&node, MergeKey::Field("subnet"))) {
+                Some(earlier_node) => {
+                    merge(earlier_node, node, MergeContext::Other, Dialect::Compose)
+                }
+                None => node,
+            },
+        );
+    }
+    merged
+}
+
+/// Keeps only the last of the entries with the same identity, as Docker Compose does also within one file.
+pub fn remove_duplicates(node: &mut Node, spot: MergeContext) {
+    match (&mut node.value, spot) {
+        // Muster's own keys report their duplicates.
+        (_, MergeContext::Extension | MergeContext::Other) => {}
+        (Value::Map(map), _) => {
+            for (key, child) in map {
+                remove_duplicates(child, spot.compose_below(key));
+            }
+        }
+        (Value::List(list), MergeContext::Keyed(identity)) => {
+            *list = keyed(Vec::new(), std::mem::take(list), identity);
+        }
+        (Value::Null | Value::Text(_) | Value::List(_), _) => {}
+    }
 }
 
 /// Replaces entries with the same identity, and appends the others.
@@ -155,7 +268,8 @@ fn keyed(base: Vec<Node>, over: Vec<Node>, identity: MergeKey) -> Vec<Node> {
     let mut list: Vec<Node> = Vec::new();
     for node in base.into_iter().chain(over) {
         let key = key(&node, identity);
-        match locations.get(&key) {
+        // An entry without an identity is a mistake, and stays for the step that reports it.
+        match locations.get(&key).filter(|_| !key.is_empty()) {
             Some(at) => list[*at] = node,
             None => {
                 locations.insert(key, list.len());
@@ -187,9 +301,21 @@ fn key(node: &Node, identity: MergeKey) -> String {
             .to_string()
     };
     match identity {
-        MergeKey::Port => ["host_ip", "published", "target", "protocol"]
-            .map(part)
-            .join(" "),
+        MergeKey::Port => {
+            let host_ip = node.text_of("host_ip").unwrap_or("0.0.0.0");
+            [host_ip, part("published"), part("target"), part("protocol")].join(" ")
+        }
+        MergeKey::Device if text.is_empty() => {
+            node.text_of("target").unwrap_or(part("source")).to_owned()
+        }
+        MergeKey::Device => {
+            // The second part may also be the permissions.
+            let target = text
+                .split(':')
+                .nth(1)
+                .filter(|target| target.starts_with('/'));
+            target.unwrap_or(name).to_owned()
+        }
         MergeKey::Target => path(part("target")),
         MergeKey::File(kind) => {
             let mut mount = FileMount::new(kind, part("source").to_owned());

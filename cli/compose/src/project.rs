@@ -1,20 +1,20 @@
 //! Loads a project: its Compose files, with everything that they include and extend, merged into one YAML tree.
 //!
 //! All commands that read Compose files begin with [`Project::load`]. `discovery` finds the files, and `source` reads
-//! each of them, replaces its variables, and writes its keys in their long form. The files are then merged in order,
-//! and `include` and `extends` are resolved. At last, the services of inactive profiles are set aside, and
-//! `environment` reads the env files of the others.
+//! each of them, replaces its variables, and writes its keys in their long form. The files are then merged in order.
+//! `include` and `extends` are resolved in each file in the dialect of Compose, and after merging in that of Swarm. At
+//! last, the services of inactive profiles are set aside, and `environment` reads the env files of the others.
 //!
 //! Loading never fails. Every mistake becomes a finding, and the project has whatever could be read. All access to
-//! files and variables goes through [`ProjectInputs`]. The number and the size of the files are limited, and cycles
-//! among them are reported, so loading ends for any input.
+//! files and variables goes through [`ProjectInputs`]. The number and the size of the files are limited, one
+//! [`SizeBudget`] limits what they expand to, and cycles among them are reported. So loading ends for any input.
 
 mod discovery;
 mod empty;
 mod environment;
 mod extends;
 mod include;
-pub mod selection;
+mod portability;
 mod source;
 
 use std::{
@@ -27,23 +27,20 @@ use std::{
 use muster_types::parse::QuotedInput;
 
 pub use self::include::NamedInclude;
-use self::selection::{SelectedKeys, ServiceSelection};
 use crate::{
     ProjectInputs,
     canonical::FileContext,
     finding::{Findings, Location},
     merge::{self, MergeContext, merge},
     similar::nearest,
-    variables::Variables,
-    yaml::{Map, Node, SizeBudget, Value},
+    variables::{NAME_VARIABLE, Variables},
+    yaml::{Map, MergeTag, Node, SizeBudget, Value},
 };
 
 /// Maximum number of files in a project, including those that are read repeatedly.
 const FILES_MAX: usize = 200;
 /// Maximum size of all Compose files together.
 const BYTES_MAX: u64 = 8 << 20;
-
-const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 
 /// The location that stands for the command line. A relative path with this location starts at the caller's directory,
 /// and not at the project's.
@@ -71,13 +68,10 @@ pub struct LoadRequest {
     pub files: Vec<PathBuf>,
     /// Files with variables, which are read instead of `.env` in the project's directory.
     pub env_files: Vec<PathBuf>,
-    /// Profiles in addition to those of the variable `COMPOSE_PROFILES`.
+    /// Profiles that replace those of the variable `COMPOSE_PROFILES`. In the dialect of Swarm, both apply.
     pub profiles: Vec<String>,
-    pub selection: ServiceSelection,
     /// Name of the stack, if the command line has one.
     pub name: Option<String>,
-    /// The project's directory, in place of that of the first file. The search for the files begins there too.
-    pub project_dir: Option<PathBuf>,
 }
 
 /// The merged files, with variables replaced and all keys in their long form.
@@ -86,17 +80,13 @@ pub struct Project {
     pub root: Node,
     /// The services that `profiles` leaves out.
     pub inactive: Map,
-    pub selected: SelectedKeys,
     pub dialect: Dialect,
     /// The project's directory.
     pub origin: FileContext,
     /// The project's name by the rules of Docker Compose. It is empty if the directory's name has no allowed character.
     pub compose_name: String,
-    /// The included projects with a name. It is empty unless this project has its name from its directory.
+    /// The other names that version 0.3 may have given this project's stack.
     pub named_includes: Vec<NamedInclude>,
-    /// The project's own Compose files and variable files were found and parsed. If not, they may have another name
-    /// for it.
-    pub is_complete: bool,
     pub(crate) values: ContentVariables,
     /// Keys of the secrets that builds use, also those of other profiles, and that no service mounts.
     pub(crate) build_only: BTreeSet<String>,
@@ -122,7 +112,13 @@ impl ContentVariables {
     }
 
     /// Adds the variables that the secrets and configs of a project name.
-    fn add(&mut self, root: &Node, variables: &Variables<'_>) {
+    fn add(
+        &mut self,
+        root: &Node,
+        variables: &Variables<'_>,
+        budget: &mut SizeBudget,
+        findings: &mut Findings,
+    ) {
         for section in ["secrets", "configs"] {
             let entries = root
                 .get(section)
@@ -131,7 +127,9 @@ impl ContentVariables {
                 .flatten();
             for (name, node) in entries {
                 if let Some(variable) = node.text_of("environment")
+                    && !budget.is_exceeded()
                     && let Some(value) = variables.get(variable)
+                    && budget.take_for_expansion(0, value.len(), node.at, findings)
                 {
                     let key = (format!("{section}.{name}"), variable.to_owned());
                     self.0.insert(key, value);
@@ -146,20 +144,22 @@ struct ProjectLoader<'a> {
     inputs: &'a dyn ProjectInputs,
     dialect: Dialect,
     findings: &'a mut Findings,
-    /// Limits how large anchors, variables and `extends` can make the tree.
+    /// Limits how large anchors, variables, env files and `extends` can make the tree.
     budget: SizeBudget,
     /// What remains of [`FILES_MAX`].
     files_left: usize,
     /// What remains of [`BYTES_MAX`].
     bytes_left: u64,
     home: Option<PathBuf>,
+    /// The name of the project's directory, in the dialect of Compose and unless the caller has chosen a name.
+    directory_name: Option<String>,
+    /// The name that version 0.3 read in a `name` with the variable `COMPOSE_PROJECT_NAME`.
+    former_name: Option<String>,
     content_variables: ContentVariables,
     included_variables: environment::IncludedVariables<'a>,
     included_settings: include::IncludedSettings,
     /// The chain of files that are being included or extended, from the outermost one. It shows cycles.
     open_files: Vec<PathBuf>,
-    /// See [`Project::is_complete`].
-    is_complete: bool,
 }
 
 /// A set of files with the directory and the variables that they share.
@@ -187,7 +187,7 @@ impl Project {
         Self::load_as(request, Some(&project.compose_name), inputs, findings)
     }
 
-    /// Loads the project once. `name` is the default of `COMPOSE_PROJECT_NAME`, in place of the directory's name.
+    /// Loads the project once. `name` is the name that an earlier pass has found in the files.
     fn load_as(
         request: &LoadRequest,
         name: Option<&str>,
@@ -202,81 +202,101 @@ impl Project {
             files_left: FILES_MAX,
             bytes_left: BYTES_MAX,
             home: inputs.variable("HOME").map(PathBuf::from),
+            directory_name: None,
+            former_name: None,
             content_variables: ContentVariables::default(),
             included_variables: environment::IncludedVariables::default(),
             included_settings: include::IncludedSettings::default(),
             open_files: Vec::new(),
-            is_complete: true,
         };
         let working_dir = inputs.dir().unwrap_or_else(|_| PathBuf::from("/"));
         loader.findings.begin_in(&working_dir);
         let (files, mut scope) = loader.discover(request, &working_dir);
-        loader.is_complete = !loader.findings.has_errors();
         // This resolves `.` and `..` in the project's directory.
         let project_dir = loader.origin(&scope.dir, false).path(".");
         let origin = loader.origin(&project_dir, false);
         let chosen_name = request
             .name
             .clone()
-            .or_else(|| scope.variables.get(NAME_VARIABLE));
+            .or_else(|| scope.variables.get(NAME_VARIABLE))
+            .filter(|name| !name.is_empty());
         let dir_name = origin.dir.file_name().unwrap_or_default().to_string_lossy();
         let default_name = match request.dialect {
             Dialect::Swarm => dir_name.to_lowercase(),
             Dialect::Compose => discovery::normalized(&dir_name),
         };
-        scope
-            .variables
-            .add(NAME_VARIABLE, name.unwrap_or(&default_name));
+        match request.dialect {
+            Dialect::Swarm => scope.variables.add(NAME_VARIABLE, &default_name),
+            Dialect::Compose => {
+                let name = chosen_name.as_deref().or(name).unwrap_or(&default_name);
+                scope.variables.project_name = Some(name.to_owned());
+                loader.directory_name = chosen_name.is_none().then(|| default_name.clone());
+            }
+        }
 
         let files: Vec<_> = files.into_iter().map(|path| (path, COMMAND_LINE)).collect();
         let mut root = loader.load_files(&files, &scope);
         merge::settle(&mut root);
+        if request.dialect == Dialect::Compose {
+            merge::remove_duplicates(&mut root, MergeContext::Root);
+            portability::check_name(chosen_name.as_deref(), &root, loader.findings);
+        }
         empty::remove(&mut root);
         loader.included_settings.check(&root, loader.findings);
 
-        let name_in_files = root.text_of("name").map(discovery::normalized);
-        let declared_name = [chosen_name, name_in_files]
-            .into_iter()
-            .flatten()
-            .find(|name| !name.is_empty());
-        let (compose_name, named_includes) = match declared_name {
-            Some(name) => (name, Vec::new()),
-            None => (default_name, loader.included_settings.named),
-        };
-
         // The secrets of builds are collected before the inactive services leave the tree, and the mounted ones after.
         let mut build_only = crate::build::secret_keys(&root, Some("build"));
-        let named_keys = request
-            .selection
-            .named_keys(&root, &compose_name, loader.findings);
-        let mut profiles = active_profiles(request, &scope.variables);
-        profiles.extend(selection::profiles_of(&root, &named_keys));
+        let profiles = active_profiles(request, &scope.variables);
         if request.dialect == Dialect::Compose {
             check_profiles(&root, &request.profiles, loader.findings);
         }
         let inactive = remove_inactive_services(&mut root, &profiles);
-        let selected = request.selection.apply(&mut root, named_keys);
         let mounted_secrets = crate::build::secret_keys(&root, None);
         build_only.retain(|key| !mounted_secrets.contains(key));
 
         let mut env_file_reader = environment::EnvFileReader::new(
             inputs,
+            request.dialect,
             &scope.variables,
             &loader.included_variables,
+            &mut loader.budget,
             loader.findings,
         );
         for service in services(&mut root) {
             env_file_reader.fill(service);
         }
-        loader.content_variables.add(&root, &scope.variables);
+        loader
+            .content_variables
+            .add(&root, &scope.variables, &mut loader.budget, loader.findings);
+        // The services are only partly expanded, so further findings about them would mislead.
+        if loader.budget.is_exceeded()
+            && let Some(services) = services_map(&mut root)
+        {
+            services.clear();
+        }
 
+        let name_in_files = root.text_of("name").map(discovery::normalized);
+        let (compose_name, named_includes) = match (chosen_name, name_in_files) {
+            (Some(name), _) => (name, Vec::new()),
+            (None, Some(name)) if !name.is_empty() => {
+                let former_name = loader
+                    .former_name
+                    .filter(|former_name| *former_name != name);
+                (
+                    name,
+                    former_name
+                        .map(NamedInclude::of_directory)
+                        .into_iter()
+                        .collect(),
+                )
+            }
+            (None, Some(_) | None) => (default_name, loader.included_settings.named),
+        };
         Self {
             compose_name,
             named_includes,
-            is_complete: loader.is_complete,
             root,
             inactive,
-            selected,
             dialect: request.dialect,
             origin,
             values: loader.content_variables,
@@ -309,15 +329,13 @@ fn services(root: &mut Node) -> impl Iterator<Item = &mut Map> {
         .filter_map(Node::as_map_mut)
 }
 
-fn is_true(text: Option<String>) -> bool {
-    text.is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "1" | "true" | "yes"))
-}
-
-/// Returns the profiles of the command line, followed by those of `COMPOSE_PROFILES`.
+/// Returns the profiles of the command line and of `COMPOSE_PROFILES`.
 fn active_profiles(request: &LoadRequest, variables: &Variables<'_>) -> Vec<String> {
-    let from_variable = variables.get("COMPOSE_PROFILES").unwrap_or_default();
     let mut profiles = request.profiles.clone();
-    profiles.extend(from_variable.split(',').map(|name| name.trim().to_owned()));
+    if profiles.is_empty() || request.dialect == Dialect::Swarm {
+        let from_variable = variables.get("COMPOSE_PROFILES").unwrap_or_default();
+        profiles.extend(from_variable.split(',').map(|name| name.trim().to_owned()));
+    }
     profiles.retain(|name| !name.is_empty());
     profiles
 }
@@ -397,29 +415,16 @@ impl<'a> ProjectLoader<'a> {
                 return;
             }
         }
-        variables.add_files([path.as_path()], COMMAND_LINE, self.findings);
+        variables.add_files(
+            [path.as_path()],
+            COMMAND_LINE,
+            &mut self.budget,
+            self.findings,
+        );
     }
 
-    /// Reads files, merges them in order over what they include, and resolves `extends`.
+    /// Reads files, merges them in order, and resolves `include` and `extends`.
     fn load_files(&mut self, files: &[(PathBuf, Location)], scope: &ProjectScope<'a>) -> Node {
-        let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
-        for (path, location) in files {
-            let documents = self.read_documents(path, *location, scope);
-            if *location == COMMAND_LINE && documents.is_empty() && self.findings.has_errors() {
-                self.is_complete = false;
-            }
-            for document in documents {
-                merged = merge(merged, document, MergeContext::Root);
-            }
-        }
-        let includes = merged.as_map_mut().and_then(|root| root.remove("include"));
-        if let Some(includes) = includes {
-            let mut included = Node::new(Location::default(), Value::Map(Map::new()));
-            for included_root in self.include(includes, scope) {
-                included = merge(included, included_root, MergeContext::Root);
-            }
-            merged = merge(included, merged, MergeContext::Root);
-        }
         let working_dir = self.inputs.dir().unwrap_or_default();
         let dir = if files.iter().any(|(_, location)| *location == COMMAND_LINE) {
             &working_dir
@@ -431,8 +436,43 @@ impl<'a> ProjectLoader<'a> {
             .iter()
             .map(|(path, _)| origin.path(&path.to_string_lossy()))
             .collect();
-        self.resolve_extends(&mut merged, scope, &absolute_paths);
+        let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
+        for ((path, location), absolute_path) in files.iter().zip(&absolute_paths) {
+            for mut document in self.read_documents(path, *location, scope) {
+                // In Docker Compose, a later file that changes a base does not change the services that extend it.
+                if self.dialect == Dialect::Compose {
+                    document = self.with_includes(document, scope);
+                    self.resolve_extends(&mut document, scope, std::slice::from_ref(absolute_path));
+                    portability::check_empty_keys(&document, &merged, self.findings);
+                }
+                merged = merge(merged, document, MergeContext::Root, self.dialect);
+                if self.dialect == Dialect::Compose {
+                    merge::settle(&mut merged);
+                }
+            }
+        }
+        if self.dialect == Dialect::Swarm {
+            merged = self.with_includes(merged, scope);
+            self.resolve_extends(&mut merged, scope, &absolute_paths);
+        }
         merged
+    }
+
+    /// Merges a project over the projects that it includes.
+    fn with_includes(&mut self, mut root: Node, scope: &ProjectScope<'a>) -> Node {
+        let includes = root.as_map_mut().and_then(|keys| keys.remove("include"));
+        let Some(includes) = includes.filter(|includes| includes.mark != MergeTag::Reset) else {
+            return root;
+        };
+        let mut included_roots = self.include(includes, scope);
+        // If two included projects have the same object, the first one wins in the dialect of Compose.
+        if self.dialect == Dialect::Swarm {
+            included_roots.reverse();
+        }
+        for included_root in included_roots {
+            root = merge(included_root, root, MergeContext::Root, self.dialect);
+        }
+        root
     }
 
     /// Runs `work` while the file counts as open. If it is open already, reports the cycle and returns `None`.

@@ -5,19 +5,28 @@ use std::{collections::BTreeMap, path::Path, rc::Rc};
 use muster_types::parse;
 
 use crate::{
-    ProjectInputs, dotenv,
+    Dialect, ProjectInputs,
+    dotenv::{self, Dotenv, OuterVariables},
     finding::{FindingKind, Findings, Location},
-    interpolate::InterpolationWarning,
+    yaml::SizeBudget,
 };
 
 /// Maximum size of an env file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// The variable with the project's name.
+pub(crate) const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+
 /// Variables of one project. An included project sees those of the including one first.
 #[derive(Clone)]
 pub struct Variables<'a> {
     outside: &'a dyn ProjectInputs,
+    dialect: Dialect,
     files: Vec<Rc<BTreeMap<String, String>>>,
+    /// The value of [`NAME_VARIABLE`], whatever the caller and the files say.
+    pub(crate) project_name: Option<String>,
+    /// An env file could not be read, which is an error already. Any variable that is missing may be in that file.
+    is_incomplete: bool,
 }
 
 impl std::fmt::Debug for Variables<'_> {
@@ -27,18 +36,38 @@ impl std::fmt::Debug for Variables<'_> {
     }
 }
 
-/// Reads a file as a string. Returns `None` if it cannot be read, which is then a finding at `location`.
+/// Reads an env file as a string. Returns `None` if it cannot be read, which is then a finding at `location`.
 pub fn text(
     path: &Path,
     location: Location,
+    dialect: Dialect,
     outside: &dyn ProjectInputs,
     findings: &mut Findings,
 ) -> Option<(u16, String)> {
     let bytes = read(path, FILE_BYTES_MAX, location, outside, findings)?;
     let file = findings.file(path);
     match parse::decode(&bytes) {
-        Ok(text) if text.contains('\n') => Some((file, text.replace("\r\n", "\n"))),
-        Ok(text) => Some((file, text.replace('\r', "\n"))),
+        Ok(text) => {
+            let has_cr_lines = !text.contains('\n') && text.trim_end().contains('\r');
+            let is_utf16 = std::str::from_utf8(&bytes).is_err();
+            if dialect == Dialect::Compose && (has_cr_lines || is_utf16) {
+                let whole_file = Location {
+                    file,
+                    line: 0,
+                    column: 0,
+                };
+                let warning = "muster reads this file, but `docker compose` does not know its encoding or its \
+                               line endings; save it as UTF-8 with LF";
+                findings.warning(whole_file, "", warning);
+            }
+            let text = match dialect {
+                _ if has_cr_lines => text.replace('\r', "\n"),
+                Dialect::Swarm => text.replace("\r\n", "\n"),
+                // A quoted value of several lines keeps its carriage returns.
+                Dialect::Compose => text,
+            };
+            Some((file, text))
+        }
         Err(error) => {
             let line = u32::try_from(error.line).unwrap_or(u32::MAX);
             let location = Location {
@@ -81,18 +110,30 @@ pub fn read(
 
 impl<'a> Variables<'a> {
     #[must_use]
-    pub fn new(outside: &'a dyn ProjectInputs) -> Self {
+    pub fn new(outside: &'a dyn ProjectInputs, dialect: Dialect) -> Self {
         Self {
             outside,
+            dialect,
             files: Vec::new(),
+            project_name: None,
+            is_incomplete: false,
         }
     }
 
     /// Returns the value of a variable.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<String> {
+        if name == NAME_VARIABLE && self.project_name.is_some() {
+            return self.project_name.clone();
+        }
         let from_files = || self.files.iter().find_map(|file| file.get(name)).cloned();
         self.outside.variable(name).or_else(from_files)
+    }
+
+    /// Returns whether an env file could not be read. A finding about a missing variable would then mislead.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
     }
 
     /// Adds the variables of env files. A later file wins over an earlier one, and the variables
@@ -101,23 +142,33 @@ impl<'a> Variables<'a> {
         &mut self,
         paths: impl IntoIterator<Item = &'p Path>,
         location: Location,
+        budget: &mut SizeBudget,
         findings: &mut Findings,
     ) {
-        let mut added = BTreeMap::new();
+        let mut added: BTreeMap<String, String> = BTreeMap::new();
         for path in paths {
-            let Some((file, text)) = text(path, location, self.outside, findings) else {
+            let Some((file, text)) = text(path, location, self.dialect, self.outside, findings)
+            else {
+                self.is_incomplete = true;
                 continue;
             };
-            let env_file = dotenv::read(&text, &|name| self.get(name));
-            report(&env_file, file, findings);
-            for (name, value) in env_file.variables {
-                if let Some(value) = value.or_else(|| self.get(&name)) {
-                    added.insert(name, value);
-                }
-            }
+            let outer = OuterVariables {
+                overrides: &|name| self.get(name),
+                defaults: &|name| added.get(name).cloned(),
+            };
+            let env_file = dotenv::read(&text, self.dialect, outer, budget);
+            report(&env_file, file, self.is_incomplete, findings);
+            added.extend(env_file.variables);
         }
         if !added.is_empty() {
             self.files.push(Rc::new(added));
+        }
+    }
+
+    /// Removes the variables of env files, except those whose names begin with `prefix`.
+    pub fn retain_with_prefix(&mut self, prefix: &str) {
+        for file in &mut self.files {
+            Rc::make_mut(file).retain(|name, _| name.starts_with(prefix));
         }
     }
 
@@ -128,17 +179,20 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Reports what is wrong in an env file.
-pub fn report(env_file: &dotenv::Dotenv, file: u16, findings: &mut Findings) {
+/// Reports what is wrong in an env file. `is_incomplete` says that another env file is unreadable.
+pub fn report(env_file: &Dotenv, file: u16, is_incomplete: bool, findings: &mut Findings) {
     let location = |line: u32| Location {
         file,
         line,
         column: 1,
     };
-    for (line, note) in &env_file.notes {
-        if let InterpolationWarning::Unset(name) = note {
+    if !is_incomplete {
+        for (line, name) in &env_file.unset {
             report_unset(name, location(*line), findings);
         }
+    }
+    for (line, text) in &env_file.warnings {
+        findings.warning(location(*line), "", text.clone());
     }
     for (line, text) in &env_file.mistakes {
         findings.error(location(*line), "", text.clone());

@@ -5,6 +5,7 @@
 
 mod compose;
 mod syntax;
+pub(crate) mod typed;
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,16 @@
 //! Finds the files, the directory and the variables of a project, as Docker Compose does.
 //!
 //! The files are those of the command line, or else those of `COMPOSE_FILE`, or else the ones with the usual names in
-//! the working directory or above it. The project's directory is that of the first file, unless the command line
-//! names one. The search then begins there.
+//! the working directory or above it. The project's directory is that of the first file.
 
 use std::path::{Path, PathBuf};
 
-use super::{COMMAND_LINE, LoadRequest, NAME_VARIABLE, ProjectLoader, ProjectScope, is_true};
-use crate::variables::Variables;
+use muster_types::parse::{self, QuotedInput};
+
+use super::{COMMAND_LINE, Dialect, LoadRequest, ProjectLoader, ProjectScope};
+use crate::variables::{NAME_VARIABLE, Variables};
+
+const DISABLE_VARIABLE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
 /// The names of a project's main file. The first one that exists counts.
 const NAMES: [&str; 4] = [
@@ -39,43 +42,80 @@ impl<'a> ProjectLoader<'a> {
         request: &LoadRequest,
         working_dir: &Path,
     ) -> (Vec<PathBuf>, ProjectScope<'a>) {
-        let mut variables = Variables::new(self.inputs);
-        if let Some(name) = &request.name {
-            variables.add(NAME_VARIABLE, name);
+        let mut variables = Variables::new(self.inputs, self.dialect);
+        match (self.dialect, &request.name) {
+            (Dialect::Swarm, Some(name)) => variables.add(NAME_VARIABLE, name),
+            (Dialect::Swarm, None) => {}
+            // `sudo` and cron jobs lack this variable.
+            (Dialect::Compose, _) => variables.add("PWD", &working_dir.to_string_lossy()),
         }
-        let env_files: Vec<_> = request
-            .env_files
-            .iter()
-            .map(|path| working_dir.join(path))
-            .collect();
+        let env_files = self.env_files(request, working_dir);
         variables.add_files(
             env_files.iter().map(PathBuf::as_path),
             COMMAND_LINE,
+            &mut self.budget,
             self.findings,
         );
-        let reads_dotenv =
-            env_files.is_empty() && !is_true(self.inputs.variable("COMPOSE_DISABLE_ENV_FILE"));
-        let chosen_dir = request
-            .project_dir
-            .as_ref()
-            .map(|dir| working_dir.join(dir));
-        let search_dir = chosen_dir.as_deref().unwrap_or(working_dir);
-        let mut files = request.files.clone();
-        if files.is_empty() {
-            // The `.env` of the working directory may set `COMPOSE_FILE`.
-            if reads_dotenv {
-                self.read_dotenv(search_dir, &mut variables);
+        let mut reads_dotenv = env_files.is_empty() && !self.is_dotenv_disabled(&variables);
+
+        // Without a file on the command line, the `.env` of the working directory may set `COMPOSE_FILE`.
+        let first_dir = project_dir(&request.files, working_dir);
+        if reads_dotenv {
+            self.read_dotenv(&first_dir, &mut variables);
+            // The file can disable itself. Docker Compose has taken its own settings from it by then.
+            if self.dialect == Dialect::Compose && self.is_dotenv_disabled(&variables) {
+                variables.retain_with_prefix("COMPOSE_");
+                variables.add("PWD", &working_dir.to_string_lossy());
+                reads_dotenv = false;
             }
-            files = self.search(search_dir, &variables);
         }
-        let dir = chosen_dir
-            .clone()
-            .unwrap_or_else(|| project_dir(&files, working_dir));
-        let is_dotenv_read = request.files.is_empty() && dir == search_dir;
-        if reads_dotenv && !is_dotenv_read {
+        let files = if request.files.is_empty() {
+            self.search(working_dir, &variables)
+        } else {
+            request.files.clone()
+        };
+        let dir = project_dir(&files, working_dir);
+        if reads_dotenv && dir != first_dir {
             self.read_dotenv(&dir, &mut variables);
         }
         (files, ProjectScope { dir, variables })
+    }
+
+    /// Returns the files that are read instead of `.env`: those of the command line, or else of `COMPOSE_ENV_FILES`.
+    fn env_files(&self, request: &LoadRequest, working_dir: &Path) -> Vec<PathBuf> {
+        if self.dialect == Dialect::Swarm || !request.env_files.is_empty() {
+            let paths = request.env_files.iter();
+            return paths.map(|path| working_dir.join(path)).collect();
+        }
+        let origin = self.origin(working_dir, false);
+        let paths = self
+            .inputs
+            .variable("COMPOSE_ENV_FILES")
+            .unwrap_or_default();
+        paths
+            .split(',')
+            .filter(|path| !path.is_empty())
+            .map(|path| origin.path(path))
+            .collect()
+    }
+
+    fn is_dotenv_disabled(&mut self, variables: &Variables<'_>) -> bool {
+        let Some(value) = variables.get(DISABLE_VARIABLE) else {
+            return false;
+        };
+        let lower_case = value.to_ascii_lowercase();
+        if self.dialect == Dialect::Swarm {
+            return matches!(lower_case.as_str(), "1" | "true" | "yes");
+        }
+        let is_disabled = parse::truth(&value);
+        if is_disabled.is_err() {
+            let text = format!(
+                "{DISABLE_VARIABLE} is {}; set it to true or false",
+                QuotedInput(&value)
+            );
+            self.findings.error(COMMAND_LINE, "", text);
+        }
+        is_disabled.unwrap_or_default()
     }
 
     /// Returns the files of a project whose command line names none.
@@ -87,6 +127,10 @@ impl<'a> ProjectLoader<'a> {
                 .split(separator.as_deref().unwrap_or(":"))
                 .map(PathBuf::from)
                 .collect();
+        }
+        if variables.get("COMPOSE_FILE").is_some() {
+            let text = "muster ignores an empty COMPOSE_FILE, but `docker compose` rejects it; unset the variable";
+            self.findings.warning(COMMAND_LINE, "", text);
         }
         for dir in working_dir.ancestors() {
             if let Some(main_file) = self.first_existing(dir, NAMES) {

@@ -8,10 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{ProjectLoader, ProjectScope, services_map};
+use super::{Dialect, ProjectLoader, ProjectScope, services_map};
 use crate::{
     finding::Location,
-    merge::{MergeContext, merge},
+    merge::{self, MergeContext, merge},
     similar::nearest,
     yaml::{self, Map, Node},
 };
@@ -66,6 +66,9 @@ impl<'a> ProjectLoader<'a> {
         }
         let mut loaded_files = BTreeMap::new();
         for name in names {
+            if self.budget.is_exceeded() {
+                return;
+            }
             self.extend_service(&name, services, &mut loaded_files, scope);
         }
     }
@@ -115,7 +118,7 @@ impl<'a> ProjectLoader<'a> {
                 keys.remove("extends");
             }
             if let Some(base) = merged_base.take() {
-                service = merge(base, service, MergeContext::Service);
+                service = self.merged_over_base(service, base);
             }
             let (nodes, bytes) = yaml::size(&service);
             if self.budget.take(nodes, bytes) {
@@ -126,6 +129,19 @@ impl<'a> ProjectLoader<'a> {
                 self.findings.error(service.at, "extends", text);
             }
             services.insert(name, service);
+        }
+    }
+
+    fn merged_over_base(&self, mut service: Node, mut base: Node) -> Node {
+        if self.dialect == Dialect::Swarm {
+            return merge(base, service, MergeContext::Service, self.dialect);
+        }
+        // The tags of the base, and one on the service as a whole, only concern the earlier files.
+        merge::settle(&mut base);
+        let mark = std::mem::take(&mut service.mark);
+        Node {
+            mark,
+            ..merge(base, service, MergeContext::Service, self.dialect)
         }
     }
 
@@ -165,6 +181,9 @@ impl<'a> ProjectLoader<'a> {
         let service_names = services.keys().map(String::as_str);
         let advice = match nearest(name, service_names) {
             Some(similar) => format!("did you mean {similar}?"),
+            None if self.dialect == Dialect::Compose && base.file.is_none() => {
+                "check the name, or add file: if it is in another file".to_owned()
+            }
             None => "check the name".to_owned(),
         };
         let text = format!("there is no service {name} to extend; {advice}");

@@ -9,18 +9,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{ProjectLoader, ProjectScope, discovery, environment, services};
+use super::{Dialect, ProjectLoader, ProjectScope, discovery, environment, services};
 use crate::{
     finding::{Findings, Location},
     yaml::{Map, Node, Value},
 };
 
-/// An included project that has a `name`.
+/// An included project that has a `name`. Version 0.3 gave that name to the stack of the including project.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedInclude {
     pub name: String,
     /// The keys of its services.
     pub services: BTreeSet<String>,
+    /// The name comes from the project's own directory, by way of `name: ${COMPOSE_PROJECT_NAME:-other}`.
+    pub is_from_directory: bool,
+}
+
+impl NamedInclude {
+    pub(super) fn of_directory(name: String) -> Self {
+        Self {
+            name,
+            services: BTreeSet::new(),
+            is_from_directory: true,
+        }
+    }
 }
 
 /// What the included files say about their own projects.
@@ -38,7 +50,11 @@ impl IncludedSettings {
         if let Some(name) = name.filter(|name| !name.is_empty()) {
             let services = root.get("services").and_then(Node::as_map);
             let services = services.into_iter().flat_map(Map::keys).cloned().collect();
-            self.named.push(NamedInclude { name, services });
+            self.named.push(NamedInclude {
+                name,
+                services,
+                is_from_directory: false,
+            });
         }
         let muster_keys = root.get("x-muster").and_then(Node::as_map);
         for (key, node) in muster_keys.into_iter().flatten() {
@@ -96,7 +112,7 @@ impl<'a> ProjectLoader<'a> {
         };
         self.enter(first_file, entry.at, |loader| {
             let included_scope = loader.included_scope(entry, dir, scope);
-            loader.load_included_files(&files, entry.at, &included_scope)
+            loader.load_included_files(&files, entry.at, &included_scope, scope)
         })
     }
 
@@ -116,6 +132,7 @@ impl<'a> ProjectLoader<'a> {
             variables.add_files(
                 env_files.iter().map(PathBuf::as_path),
                 entry.at,
+                &mut self.budget,
                 self.findings,
             );
         }
@@ -128,17 +145,46 @@ impl<'a> ProjectLoader<'a> {
         files: &[PathBuf],
         at: Location,
         scope: &ProjectScope<'a>,
+        outer_scope: &ProjectScope<'a>,
     ) -> Node {
         let files: Vec<_> = files.iter().map(|path| (path.clone(), at)).collect();
         let mut root = self.load_files(&files, scope);
         // The including project does not know this project's variables, so they are applied or recorded now.
         for service in services(&mut root) {
-            environment::fill_missing_values(service, &scope.variables);
+            if self.dialect == Dialect::Compose {
+                require_dependencies(service);
+            }
+            if self.dialect == Dialect::Compose && !self.budget.is_exceeded() {
+                environment::check_inherited_values(
+                    service,
+                    &scope.variables,
+                    &outer_scope.variables,
+                    self.findings,
+                );
+            }
+            environment::fill_missing_values(
+                service,
+                &scope.variables,
+                &mut self.budget,
+                self.findings,
+            );
         }
-        self.content_variables.add(&root, &scope.variables);
+        self.content_variables
+            .add(&root, &scope.variables, &mut self.budget, self.findings);
         self.included_variables.add(&root, &scope.variables);
         self.included_settings.take_from(&mut root);
         root
+    }
+}
+
+/// Writes out the default `required: true`, so it takes precedence over a project that is included later.
+fn require_dependencies(service: &mut Map) {
+    let dependencies = service.get_mut("depends_on").and_then(Node::as_map_mut);
+    for dependency in dependencies.into_iter().flat_map(Map::values_mut) {
+        let required = Node::plain(dependency.at, "true");
+        if let Some(keys) = dependency.as_map_mut() {
+            keys.entry("required".to_owned()).or_insert(required);
+        }
     }
 }
 

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use muster_types::{parse, show};
 
-use super::{BYTES_MAX, COMMAND_LINE, Dialect, FILES_MAX, ProjectLoader, ProjectScope};
+use super::{BYTES_MAX, COMMAND_LINE, Dialect, FILES_MAX, ProjectLoader, ProjectScope, discovery};
 use crate::{
     canonical,
     finding::{Findings, Location},
-    interpolate::{self, InterpolationWarning},
-    variables::{self, Variables},
+    interpolate::{self, InterpolationError, InterpolationWarning},
+    variables::{self, NAME_VARIABLE, Variables},
     yaml::{self, Node, SizeBudget, Value},
 };
 
@@ -25,6 +25,9 @@ impl<'a> ProjectLoader<'a> {
         location: Location,
         scope: &ProjectScope<'a>,
     ) -> Vec<Node> {
+        if self.budget.is_exceeded() {
+            return Vec::new();
+        }
         let Some(bytes) = self.read_bytes(path, location, scope) else {
             return Vec::new();
         };
@@ -61,18 +64,63 @@ impl<'a> ProjectLoader<'a> {
             let version = document.text_of("version").map(str::to_owned);
             let is_versioned = self.dialect == Dialect::Swarm
                 && version.is_some_and(|version| version.starts_with('3'));
-            let mut replacer = VariableReplacer {
-                variables: &scope.variables,
-                findings: self.findings,
-                budget: &mut self.budget,
-                is_versioned,
-            };
-            replacer.replace_in(&mut document);
+            self.replace_variables(&mut document, scope, is_versioned, location == COMMAND_LINE);
             let origin = self.origin(&scope.dir, is_versioned);
-            canonical::file(&mut document, &origin, self.findings);
+            if !self.budget.is_exceeded() {
+                canonical::file(&mut document, &origin, &mut self.budget, self.findings);
+            }
+            if self.budget.is_exceeded() {
+                return Vec::new();
+            }
             compose_documents.push(document);
         }
         compose_documents
+    }
+
+    /// Replaces the variables of a document. `is_own` says that it is not included or extended.
+    fn replace_variables(
+        &mut self,
+        document: &mut Node,
+        scope: &ProjectScope<'a>,
+        is_versioned: bool,
+        is_own: bool,
+    ) {
+        let Some(keys) = document.as_map_mut() else {
+            return;
+        };
+        // `name: ${COMPOSE_PROJECT_NAME:-shop}` chooses the name, so it does not see the result of that choice.
+        let mut unnamed_variables = scope.variables.clone();
+        unnamed_variables.project_name = None;
+        for (key, node) in keys {
+            let is_project_name = is_own && key == "name" && self.directory_name.is_some();
+            if is_project_name {
+                self.former_name = self.name_in_previous_release(node, &unnamed_variables);
+            }
+            let mut replacer = VariableReplacer {
+                variables: if is_project_name {
+                    &unnamed_variables
+                } else {
+                    &scope.variables
+                },
+                findings: self.findings,
+                budget: &mut self.budget,
+                dialect: self.dialect,
+                is_versioned,
+            };
+            replacer.replace_in(node);
+        }
+    }
+
+    /// Returns what version 0.3 made of a `name` with `COMPOSE_PROJECT_NAME`. That variable was the directory's name.
+    fn name_in_previous_release(&self, name: &Node, variables: &Variables<'_>) -> Option<String> {
+        let text = name.as_text().filter(|text| text.contains(NAME_VARIABLE))?;
+        let mut variables = variables.clone();
+        variables.add(NAME_VARIABLE, self.directory_name.as_deref()?);
+        let lookup = |name: &str| variables.get(name);
+        let mut budget = SizeBudget::default();
+        let expanded =
+            interpolate::expand(text, self.dialect, &lookup, &mut budget, &mut Vec::new());
+        Some(discovery::normalized(&expanded.ok()?))
     }
 
     /// Reads a file within the project's limits. `location` is the place that names the file.
@@ -119,6 +167,7 @@ struct VariableReplacer<'a, 'b> {
     variables: &'a Variables<'b>,
     findings: &'a mut Findings,
     budget: &'a mut SizeBudget,
+    dialect: Dialect,
     /// The file has `version: 3` and is read for a stack, so `docker stack deploy` would use its own rules for it.
     is_versioned: bool,
 }
@@ -129,21 +178,25 @@ impl VariableReplacer<'_, '_> {
             Value::Null => {}
             Value::List(list) => list.iter_mut().for_each(|node| self.replace_in(node)),
             Value::Map(map) => map.values_mut().for_each(|node| self.replace_in(node)),
-            Value::Text(text) if !text.text.contains('$') => {}
+            Value::Text(text) if !text.text.contains('$') || self.budget.is_exceeded() => {}
             Value::Text(text) => {
                 let mut warnings = Vec::new();
                 let variables = self.variables;
-                match interpolate::expand(&text.text, &|name| variables.get(name), &mut warnings) {
-                    Ok(_) if !self.budget.take(0, text.text.len()) => {
-                        let text = "the variables make the files too large; shorten their values";
-                        self.findings.error(node.at, "", text);
-                    }
+                let lookup = |name: &str| variables.get(name);
+                match interpolate::expand(
+                    &text.text,
+                    self.dialect,
+                    &lookup,
+                    self.budget,
+                    &mut warnings,
+                ) {
                     Ok(replaced) => {
                         // An empty value is a string, and not the absence of a value.
                         text.is_plain &= !replaced.is_empty();
                         text.is_replaced = true;
                         text.text = replaced;
                     }
+                    Err(InterpolationError::Required { .. }) if variables.is_incomplete() => {}
                     Err(error) => self.findings.error(node.at, "", error.to_string()),
                 }
                 for warning in &warnings {
@@ -155,6 +208,7 @@ impl VariableReplacer<'_, '_> {
 
     fn report(&mut self, warning: &InterpolationWarning, at: Location) {
         match warning {
+            InterpolationWarning::Unset(_) if self.variables.is_incomplete() => {}
             InterpolationWarning::Unset(name) => variables::report_unset(name, at, self.findings),
             InterpolationWarning::Differs(part) if self.is_versioned => {
                 let text = format!(

@@ -91,3 +91,36 @@ fn cyclic_includes_and_extensions_terminate() {
         b.yml:1:11: error: the files include each other: a.yml -> b.yml -> a.yml; remove one of the steps
         c.yml:1:25: error: the files include each other: b.yml -> c.yml -> b.yml; remove one of the steps"#]].assert_eq(&fake.says());
 }
+
+#[test]
+fn the_expansion_of_variables_and_env_files_is_bounded() {
+    let mut growing = "A0=0123456789\n".to_owned();
+    for level in 1..13 {
+        let previous = format!("${{A{}}}", level - 1);
+        growing.push_str(&format!("A{level}={}\n", previous.repeat(10)));
+    }
+    let many_lines: String = (0..20_000).map(|n| format!("V{n}=1\n")).collect();
+    let services = |count: usize, keys: &str| {
+        let entries: String = (0..count)
+            .map(|n| format!("  s{n}: {{image: 'app:1', {keys}}}\n"))
+            .collect();
+        FakeInputs::of(&format!("services:\n{entries}"))
+    };
+    let long_value = "a ".repeat(50_000);
+    for inputs in [
+        services(1, "env_file: a.env").file("a.env", &growing),
+        services(1, "init: true").file(".env", &growing),
+        services(1, &format!("command: {}", "$A".repeat(100_000))).variable("A", &long_value),
+        services(1, &format!("command: {}", "$A".repeat(10))).variable("A", &long_value),
+        services(1_900, "environment: [A]").variable("A", &long_value),
+        services(1_900, "env_file: a.env").file("a.env", &many_lines),
+        services(1_900, "env_file: [{path: a.env, format: raw}]").file("a.env", &many_lines),
+    ] {
+        let said = inputs.says();
+        assert!(
+            said.contains("error: with its variables and env files expanded"),
+            "{said}"
+        );
+        assert_eq!(said.lines().count(), 1, "{said}");
+    }
+}

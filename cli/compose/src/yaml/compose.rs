@@ -14,12 +14,15 @@ use crate::finding::{Findings, Location};
 /// Maximum number of nested lists and mappings. Compose files have about ten.
 const DEPTH_MAX: usize = 100;
 
-/// Limits on the values of all files together, with aliases expanded. Large stacks have a few
-/// thousand values.
+/// Limits on what a project grows to, with its aliases, variables, env files and `extends` expanded. Large stacks have
+/// a few thousand values.
+///
+/// The step that exceeds a limit reports it. Later steps check [`Self::is_exceeded`], and expand nothing.
 #[derive(Debug)]
 pub struct SizeBudget {
     nodes: usize,
     bytes: usize,
+    is_exceeded: bool,
 }
 
 impl SizeBudget {
@@ -28,10 +31,40 @@ impl SizeBudget {
 
     /// Returns false if nothing is left.
     pub fn take(&mut self, nodes: usize, bytes: usize) -> bool {
-        let is_enough = self.nodes >= nodes && self.bytes >= bytes;
+        self.is_exceeded |= self.nodes < nodes || self.bytes < bytes;
         self.nodes = self.nodes.saturating_sub(nodes);
         self.bytes = self.bytes.saturating_sub(bytes);
-        is_enough
+        !self.is_exceeded
+    }
+
+    #[must_use]
+    pub fn is_exceeded(&self) -> bool {
+        self.is_exceeded
+    }
+
+    /// Returns the error for variables or env files that exceed the limits.
+    #[must_use]
+    pub fn expansion_error() -> String {
+        format!(
+            "with its variables and env files expanded, the project has more than {} values or {} MiB of \
+             text; shorten the values, or name large env files in fewer services",
+            Self::NODES_MAX,
+            Self::BYTES_MAX >> 20
+        )
+    }
+
+    /// Takes from the budget for an expansion at `at`, and reports the first one that does not fit.
+    pub fn take_for_expansion(
+        &mut self,
+        nodes: usize,
+        bytes: usize,
+        at: Location,
+        findings: &mut Findings,
+    ) -> bool {
+        if !self.is_exceeded && !self.take(nodes, bytes) {
+            findings.error(at, "", Self::expansion_error());
+        }
+        !self.is_exceeded
     }
 }
 
@@ -40,6 +73,7 @@ impl Default for SizeBudget {
         Self {
             nodes: Self::NODES_MAX,
             bytes: Self::BYTES_MAX,
+            is_exceeded: false,
         }
     }
 }
@@ -178,7 +212,7 @@ impl TreeBuilder<'_> {
                     mark: mark(tag.as_deref()),
                     ..Node::new(at, scalar(&value, style.is_plain() && !is_text))
                 };
-                self.anchored(anchor_id, &node);
+                self.anchored(anchor_id, &node)?;
                 self.put(node);
             }
             Event::SequenceStart { anchor_id, tag, .. } => {
@@ -193,7 +227,7 @@ impl TreeBuilder<'_> {
                 let parts = CollectionItems::Map(OpenMap::default());
                 self.begin(at, mark(tag.as_deref()), anchor_id, parts)?;
             }
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end()?,
             Event::Alias { anchor_id, .. } => self.alias(anchor_id, at)?,
             Event::UnresolvedAlias { .. } => {
                 // The name may be a password that begins with an asterisk.
@@ -246,8 +280,10 @@ impl TreeBuilder<'_> {
         Some(())
     }
 
-    fn end(&mut self) {
-        let Some(open) = self.open.pop() else { return };
+    fn end(&mut self) -> Option<()> {
+        let Some(open) = self.open.pop() else {
+            return Some(());
+        };
         let open_at = open.at;
         let value = match open.parts {
             CollectionItems::List(list) => Value::List(list),
@@ -270,15 +306,19 @@ impl TreeBuilder<'_> {
             mark: open.mark,
             ..Node::new(open.at, value)
         };
-        self.anchored(open.anchor, &node);
+        self.anchored(open.anchor, &node)?;
         self.put(node);
+        Some(())
     }
 
-    fn anchored(&mut self, anchor: usize, node: &Node) {
+    /// Keeps a copy of a node that has an anchor. The copy counts, because anchors can be nested.
+    fn anchored(&mut self, anchor: usize, node: &Node) -> Option<()> {
         if anchor != 0 {
             let (nodes, bytes) = size(node);
+            self.take(nodes, bytes, node.at)?;
             self.anchors.insert(anchor, (node.clone(), nodes, bytes));
         }
+        Some(())
     }
 
     fn alias(&mut self, anchor: usize, at: Location) -> Option<()> {

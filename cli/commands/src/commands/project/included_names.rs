@@ -2,6 +2,8 @@
 //!
 //! Version 0.3 gave a stack that name. Under the project's own name, `up` would start on empty volumes beside that
 //! stack, and `down` would leave it running. So the user chooses between the two.
+//!
+//! The same holds for `name: ${COMPOSE_PROJECT_NAME:-other}`, which version 0.3 read as the directory's name.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +16,12 @@ use crate::{commands::stack::objects, connect::Daemon, error::Error, view::Servi
 /// A stack that has the name of an included file, and may be the including project.
 struct Namesake<'a> {
     name: &'a str,
+    /// What has that name, for messages.
+    origin: &'static str,
     has_services: bool,
 }
 
-/// Returns the reason why the stack must not be deployed under its directory's name.
+/// Returns the reason why the stack must not be deployed under its own name.
 pub(super) async fn check_up(
     project: &Project,
     stack: &Stack,
@@ -33,13 +37,14 @@ pub(super) async fn check_up(
     }
     let name = &stack.name;
     let included_name = namesake.name;
+    let origin = namesake.origin;
     Ok(Some(format!(
-        "stack {included_name} has the name of an included file, and may have this project's data; add \
+        "stack {included_name} has the name of {origin}, and may have this project's data; add \
          `-p {included_name}` to continue on it, or `-p {name}` for a separate stack"
     )))
 }
 
-/// Fails if the project may be running under another name than that of its directory.
+/// Fails if the project may be running under another name than its own.
 pub(super) async fn check_down(
     project: &Project,
     stack: &Stack,
@@ -49,8 +54,9 @@ pub(super) async fn check_down(
         Some(namesake) if namesake.has_services => {
             let name = &stack.name;
             let included_name = namesake.name;
+            let origin = namesake.origin;
             Err(Error::Failed(format!(
-                "nothing was changed: stack {included_name} has the name of an included file, and may be this project; \
+                "nothing was changed: stack {included_name} has the name of {origin}, and may be this project; \
                  add `-p {included_name}` to remove it, or `-p {name}` if this project is a separate stack"
             )))
         }
@@ -82,7 +88,16 @@ async fn find_namesake<'a>(
             .any(|volume| owner(&volume.labels) == Some(name));
         if (has_services || has_volumes) && !is_only_the_included_project(stack, include, &deployed)
         {
-            return Ok(Some(Namesake { name, has_services }));
+            let origin = if include.is_from_directory {
+                "the project's directory"
+            } else {
+                "an included file"
+            };
+            return Ok(Some(Namesake {
+                name,
+                origin,
+                has_services,
+            }));
         }
     }
     Ok(None)
