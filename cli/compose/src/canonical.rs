@@ -101,6 +101,7 @@ fn resource(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Fi
     if let Some(file) = map.get_mut("file") {
         origin.absolute(file);
     }
+    volumes::record_device(map, origin);
     if let Some(options) = map.get_mut("driver_opts").and_then(Node::as_map_mut) {
         device(options, origin);
     }

@@ -15,6 +15,7 @@ mod environment;
 mod extends;
 mod include;
 mod portability;
+pub mod selection;
 mod source;
 
 use std::{
@@ -27,6 +28,7 @@ use std::{
 use muster_types::parse::QuotedInput;
 
 pub use self::include::NamedInclude;
+use self::selection::{SelectedKeys, ServiceSelection};
 use crate::{
     ProjectInputs,
     canonical::FileContext,
@@ -70,8 +72,11 @@ pub struct LoadRequest {
     pub env_files: Vec<PathBuf>,
     /// Profiles that replace those of the variable `COMPOSE_PROFILES`. In the dialect of Swarm, both apply.
     pub profiles: Vec<String>,
+    pub selection: ServiceSelection,
     /// Name of the stack, if the command line has one.
     pub name: Option<String>,
+    /// The project's directory, in place of that of the first file. The search for the files begins there too.
+    pub project_dir: Option<PathBuf>,
 }
 
 /// The merged files, with variables replaced and all keys in their long form.
@@ -80,6 +85,7 @@ pub struct Project {
     pub root: Node,
     /// The services that `profiles` leaves out.
     pub inactive: Map,
+    pub selected: SelectedKeys,
     pub dialect: Dialect,
     /// The project's directory.
     pub origin: FileContext,
@@ -87,6 +93,9 @@ pub struct Project {
     pub compose_name: String,
     /// The other names that version 0.3 may have given this project's stack.
     pub named_includes: Vec<NamedInclude>,
+    /// The project's own Compose files and variable files were found and parsed. If not, they may have another name
+    /// for it.
+    pub is_complete: bool,
     pub(crate) values: ContentVariables,
     /// Keys of the secrets that builds use, also those of other profiles, and that no service mounts.
     pub(crate) build_only: BTreeSet<String>,
@@ -160,6 +169,8 @@ struct ProjectLoader<'a> {
     included_settings: include::IncludedSettings,
     /// The chain of files that are being included or extended, from the outermost one. It shows cycles.
     open_files: Vec<PathBuf>,
+    /// See [`Project::is_complete`].
+    is_complete: bool,
 }
 
 /// A set of files with the directory and the variables that they share.
@@ -208,10 +219,12 @@ impl Project {
             included_variables: environment::IncludedVariables::default(),
             included_settings: include::IncludedSettings::default(),
             open_files: Vec::new(),
+            is_complete: true,
         };
         let working_dir = inputs.dir().unwrap_or_else(|_| PathBuf::from("/"));
         loader.findings.begin_in(&working_dir);
         let (files, mut scope) = loader.discover(request, &working_dir);
+        loader.is_complete = !loader.findings.has_errors();
         // This resolves `.` and `..` in the project's directory.
         let project_dir = loader.origin(&scope.dir, false).path(".");
         let origin = loader.origin(&project_dir, false);
@@ -244,13 +257,36 @@ impl Project {
         empty::remove(&mut root);
         loader.included_settings.check(&root, loader.findings);
 
+        let name_in_files = root.text_of("name").map(discovery::normalized);
+        let (compose_name, named_includes) = match (chosen_name, name_in_files) {
+            (Some(name), _) => (name, Vec::new()),
+            (None, Some(name)) if !name.is_empty() => {
+                let former_name = loader
+                    .former_name
+                    .filter(|former_name| *former_name != name);
+                (
+                    name,
+                    former_name
+                        .map(NamedInclude::of_directory)
+                        .into_iter()
+                        .collect(),
+                )
+            }
+            (None, Some(_) | None) => (default_name, loader.included_settings.named),
+        };
+
         // The secrets of builds are collected before the inactive services leave the tree, and the mounted ones after.
         let mut build_only = crate::build::secret_keys(&root, Some("build"));
-        let profiles = active_profiles(request, &scope.variables);
+        let named_keys = request
+            .selection
+            .named_keys(&root, &compose_name, loader.findings);
+        let mut profiles = active_profiles(request, &scope.variables);
+        profiles.extend(selection::profiles_of(&root, &named_keys));
         if request.dialect == Dialect::Compose {
             check_profiles(&root, &request.profiles, loader.findings);
         }
         let inactive = remove_inactive_services(&mut root, &profiles);
+        let selected = request.selection.apply(&mut root, named_keys);
         let mounted_secrets = crate::build::secret_keys(&root, None);
         build_only.retain(|key| !mounted_secrets.contains(key));
 
@@ -275,28 +311,13 @@ impl Project {
             services.clear();
         }
 
-        let name_in_files = root.text_of("name").map(discovery::normalized);
-        let (compose_name, named_includes) = match (chosen_name, name_in_files) {
-            (Some(name), _) => (name, Vec::new()),
-            (None, Some(name)) if !name.is_empty() => {
-                let former_name = loader
-                    .former_name
-                    .filter(|former_name| *former_name != name);
-                (
-                    name,
-                    former_name
-                        .map(NamedInclude::of_directory)
-                        .into_iter()
-                        .collect(),
-                )
-            }
-            (None, Some(_) | None) => (default_name, loader.included_settings.named),
-        };
         Self {
             compose_name,
             named_includes,
+            is_complete: loader.is_complete,
             root,
             inactive,
+            selected,
             dialect: request.dialect,
             origin,
             values: loader.content_variables,
@@ -438,7 +459,11 @@ impl<'a> ProjectLoader<'a> {
             .collect();
         let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
         for ((path, location), absolute_path) in files.iter().zip(&absolute_paths) {
-            for mut document in self.read_documents(path, *location, scope) {
+            let documents = self.read_documents(path, *location, scope);
+            if *location == COMMAND_LINE && documents.is_empty() && self.findings.has_errors() {
+                self.is_complete = false;
+            }
+            for mut document in documents {
                 // In Docker Compose, a later file that changes a base does not change the services that extend it.
                 if self.dialect == Dialect::Compose {
                     document = self.with_includes(document, scope);

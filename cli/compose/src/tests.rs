@@ -2,6 +2,7 @@
 
 mod advice;
 mod builds;
+mod compose_keys;
 mod compose_text;
 mod dialect;
 mod files;
@@ -11,6 +12,7 @@ mod public;
 mod restrictions;
 mod routes;
 mod schedules;
+mod selection;
 mod services;
 mod stack_wide;
 mod summary;

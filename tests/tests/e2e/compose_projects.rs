@@ -8,6 +8,7 @@ mod includes;
 mod peers;
 mod select;
 mod keys;
+mod text;
 mod unknowns;
 
 use muster_lab::require;

@@ -1,7 +1,8 @@
 //! Finds the files, the directory and the variables of a project, as Docker Compose does.
 //!
 //! The files are those of the command line, or else those of `COMPOSE_FILE`, or else the ones with the usual names in
-//! the working directory or above it. The project's directory is that of the first file.
+//! the working directory or above it. The project's directory is that of the first file, unless the command line
+//! names one. The search then begins there.
 
 use std::path::{Path, PathBuf};
 
@@ -59,7 +60,13 @@ impl<'a> ProjectLoader<'a> {
         let mut reads_dotenv = env_files.is_empty() && !self.is_dotenv_disabled(&variables);
 
         // Without a file on the command line, the `.env` of the working directory may set `COMPOSE_FILE`.
-        let first_dir = project_dir(&request.files, working_dir);
+        let chosen_dir = request
+            .project_dir
+            .as_ref()
+            .map(|dir| working_dir.join(dir));
+        let first_dir = chosen_dir
+            .clone()
+            .unwrap_or_else(|| project_dir(&request.files, working_dir));
         if reads_dotenv {
             self.read_dotenv(&first_dir, &mut variables);
             // The file can disable itself. Docker Compose has taken its own settings from it by then.
@@ -70,11 +77,11 @@ impl<'a> ProjectLoader<'a> {
             }
         }
         let files = if request.files.is_empty() {
-            self.search(working_dir, &variables)
+            self.search(&first_dir, &variables)
         } else {
             request.files.clone()
         };
-        let dir = project_dir(&files, working_dir);
+        let dir = chosen_dir.unwrap_or_else(|| project_dir(&files, working_dir));
         if reads_dotenv && dir != first_dir {
             self.read_dotenv(&dir, &mut variables);
         }
