@@ -77,7 +77,7 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
     let dry_run = deploy.replace("--build", "--build --dry-run");
     let plan = laptop.ok(&format!("echo 2 >app/version; {dry_run}"));
     assert!(
-        plan.contains("Digest: ") && plan.contains("replace shop_web."),
+        plan.contains("image digest: ") && plan.contains("replace shop_web."),
         "{plan}"
     );
     assert_eq!(laptop.ok("muster service ps -q shop_web"), tasks);
@@ -148,7 +148,7 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
     );
     laptop.ok(
         "muster stack deploy --dry-run --resolve-image always -c compose.yml shop >plan; grep \
-         'Digest: .* -> ' plan; grep 'was pushed at' plan",
+         'image digest: .* -> ' plan; grep 'was pushed at' plan",
     );
     laptop.ok("admin image rm --cluster box:1; admin image ls --cluster | grep 'box:<none>'");
 }

@@ -329,7 +329,7 @@ create web --network back --secret key box:1 sh -c "$IDLE""#,
     let said = laptop.fails(&import("switch --undo web"), "--discard-changes");
     for change in [
         "box:2",
-        "Env LEVEL",
+        "environment.LEVEL",
         "secret key has new content",
         "service late",
     ] {

@@ -9,7 +9,7 @@ use super::NetworkSpec;
 use crate::{runs::ServiceRole, service::ServiceSpec, stack::owner};
 
 /// Start of the label with a service's virtual address. The name of the network follows.
-const ADDRESS_PREFIX: &str = "muster.address.";
+pub const ADDRESS_PREFIX: &str = "muster.address.";
 /// Label of a network with the addresses that the managers never choose, separated by commas.
 pub const RESERVED_ADDRESSES_LABEL: &str = "muster.reserved_addresses";
 /// Label with the value `true`, for a service whose aliases may also be those of other services of its stack.

@@ -66,7 +66,7 @@ fn a_dry_run_of_a_new_service_shows_its_tasks() {
 
 #[test]
 fn a_dry_run_of_an_update_shows_the_fields_too() {
-    let expected = format!("service web\n  Mode.Replicated.Replicas: 3 -> 4\n{END}");
+    let expected = format!("service web\n  replicas: 3 -> 4\n{END}");
     let ran = dry_run("service update --dry-run --replicas 4 web");
     assert_eq!(shown(&ran), expected);
     assert!(matches!(requests(&ran)[..], [Request::Update(_)]));

@@ -335,7 +335,7 @@ fn the_undo_lists_what_has_changed() {
         (|spec| spec.task.container.image = "db:2".to_owned(), "db:2"),
         (
             |spec| spec.task.container.env.push("A=1".to_owned()),
-            "Env A",
+            "environment.A",
         ),
         (
             |spec| spec.name = "late".to_owned(),
