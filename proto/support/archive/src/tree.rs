@@ -70,12 +70,6 @@ impl TreeBudget {
     }
 }
 
-/// Returns whether the bytes are no text. Git decides in the same way.
-#[must_use]
-pub fn is_binary(content: &[u8]) -> bool {
-    content.contains(&0)
-}
-
 impl TreeNode {
     #[must_use]
     pub fn empty_directory() -> Self {

@@ -10,8 +10,8 @@
 //! 4. If this command runs on a node, the data stays at its own path.
 //! 5. Anything else gets a volume.
 //!
-//! A small text file is an exception to rules 2 and 4. It gets a volume, unless it differs from the file that Docker
-//! Compose has used. If the cluster may have the data somewhere else, the decision fails instead of starting empty.
+//! The rules are the same for files and directories. If the cluster may have the data somewhere else, the decision
+//! fails instead of starting empty.
 //!
 //! A source that no service writes to needs no home, because it is sent as read-only files. This module reads the local
 //! file system, but changes nothing.
@@ -23,17 +23,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_archive::tree::{Tree, TreeBudget, is_binary};
+use muster_archive::tree::{Tree, TreeBudget};
 use muster_compose::{Stack, canonical::FileContext, stack::ProjectMount};
-use muster_proto::v1::compose_project::{self, mount::Source};
+use muster_proto::v1::compose_project::mount::Source;
 use muster_types::{
     host_storage::is_path,
     mount::{Mount, MountSource},
-    project::{FILE_BYTES_MAX, FILES_LABEL, SOURCE_LABEL, source_label, word},
+    project::{FILES_LABEL, SOURCE_LABEL, source_label, word},
     service::ServiceSpec,
     volume::{SCOPE_NODE, scope_label},
 };
-use ring::digest::{SHA256, digest};
 
 use super::ClusterView;
 
@@ -207,10 +206,7 @@ impl HomeFinder<'_> {
         if let Some(home) = self.unlabelled_home(source, path) {
             return Ok(Some(home));
         }
-        if let Some((node_path, compose_mount)) = self.compose_mount(source) {
-            if !is_enclosed && self.is_same_text(path, &node_path, compose_mount) {
-                return Ok(Some(self.new_volume(source, local)));
-            }
+        if let Some(node_path) = self.compose_path(source) {
             if can_be_pinned(&node_path) {
                 return Ok(Some(Home::InPlace(node_path)));
             }
@@ -244,7 +240,7 @@ impl HomeFinder<'_> {
         if let Some((root, recorded)) = nearest(&recorded_homes, path) {
             return Some((root.clone(), recorded.clone()));
         }
-        let (node_path, _) = self.compose_mount(source)?;
+        let node_path = self.compose_path(source)?;
         if !can_be_pinned(&node_path) {
             return None;
         }
@@ -330,32 +326,20 @@ impl HomeFinder<'_> {
         has_writer
     }
 
-    /// Returns whether new data can have its home at its path on this machine. A small text file cannot. It is most
-    /// often configuration, and only in a volume does it receive the changes from every machine that deploys the
-    /// project.
+    /// Returns whether new data can have its home at its path on this machine.
     fn can_stay_in_place(&self, path: &Path) -> bool {
-        self.cluster.is_on_node()
-            && can_be_pinned(path)
-            && !self.is_per_node(path)
-            && small_text(path).is_none()
+        self.cluster.is_on_node() && can_be_pinned(path) && !self.is_per_node(path)
     }
 
-    /// Returns whether `path` is a small text file that equals the file at `node_path`, which Docker Compose has used.
-    fn is_same_text(
-        &self,
-        path: &Path,
-        node_path: &Path,
-        compose_mount: &compose_project::Mount,
-    ) -> bool {
-        let Some(content) = small_text(path) else {
-            return false;
-        };
-        // If the node has not seen the container, the mount has no target and no digest. The files are then known to
-        // be equal only if they are the same file.
-        let is_same_file = node_path == path
-            && compose_mount.target.is_empty()
-            && self.cluster.is_on_node_of(path);
-        is_same_file || digest(&SHA256, &content).as_ref() == compose_mount.digest
+    /// Returns whether a deployed service mounts the source from its home.
+    pub(super) fn is_deployed(&self, source: &str) -> bool {
+        self.cluster.services.iter().any(|spec| {
+            spec.task.container.mounts.iter().any(|mount| {
+                let of_volume = mount.project_source().map(String::as_str);
+                let recorded = of_volume.or_else(|| labelled_source(spec, mount));
+                recorded == Some(source)
+            })
+        })
     }
 
     fn volume_name(&self, source: &str) -> String {
@@ -498,8 +482,8 @@ impl HomeFinder<'_> {
         candidates.find(|name| is_path(name) && !mounted_paths.contains(name))
     }
 
-    /// Returns the path on a node at which a container of Docker Compose has the source, and the mount of that path.
-    fn compose_mount(&self, source: &str) -> Option<(PathBuf, &compose_project::Mount)> {
+    /// Returns the path on a node at which a container of Docker Compose has the source.
+    fn compose_path(&self, source: &str) -> Option<PathBuf> {
         for project in self.cluster.project.nodes.values() {
             let node_origin = FileContext {
                 dir: project.working_dir.clone().into(),
@@ -523,7 +507,7 @@ impl HomeFinder<'_> {
                     node_path == expected_path
                 };
                 if is_match {
-                    return Some((node_path.to_owned(), mount));
+                    return Some(node_path.to_owned());
                 }
             }
         }
@@ -568,17 +552,4 @@ pub(super) fn can_be_pinned(path: &Path) -> bool {
         read_only: false,
     };
     mount.is_exclusive()
-}
-
-/// Returns the content of a text file that is not empty and has at most [`FILE_BYTES_MAX`] bytes.
-fn small_text(path: &Path) -> Option<Vec<u8>> {
-    let metadata = fs::metadata(path).ok()?;
-    if !metadata.is_file() || !(1..=FILE_BYTES_MAX).contains(&metadata.len()) {
-        return None;
-    }
-    let content = fs::read(path).ok()?;
-    if is_binary(&content) {
-        return None;
-    }
-    Some(content)
 }

@@ -473,7 +473,7 @@ impl MountPlacer<'_> {
     }
 
     /// Returns the notes for the plan, and the directories to create. `used_roots` has the roots of everything that the
-    /// stack's services mount.
+    /// stack's services mount. A source gets its note once, from the deployment that begins to use it.
     fn describe(&self, used_roots: &BTreeSet<PathBuf>) -> PlacedMounts {
         let mut notes = self.read_only_notes();
         let mut missing_directories = Vec::new();
@@ -484,13 +484,20 @@ impl MountPlacer<'_> {
             .filter(|(root, _)| used_roots.contains(*root));
         for (root, HomedSource { source, home }) in used_homes.chain(&self.read_only_homes) {
             let local = LocalState::of(root);
+            if let Home::InPlace(node_path) = home
+                && node_path == root
+                && local == LocalState::Missing
+                && self.finder.cluster.is_on_node_of(root)
+            {
+                missing_directories.push(root.clone());
+            }
+            if self.finder.is_deployed(source) {
+                continue;
+            }
             let description = match home {
                 Home::InPlace(node_path)
                     if node_path == root && self.finder.cluster.is_on_node_of(root) =>
                 {
-                    if local == LocalState::Missing {
-                        missing_directories.push(root.clone());
-                    }
                     let remark = if local.has_files() {
                         ""
                     } else {
@@ -515,12 +522,12 @@ impl MountPlacer<'_> {
                 }
                 Home::Volume { name, content } => self.describe_volume(root, name, *content, local),
             };
-            notes.push(format!("{source} is data: it {description}"));
+            notes.push(format!("{source} {description}"));
         }
         if !writable_files.is_empty() {
             notes.push(format!(
-                "writable files travel with the stack, and each is kept in a volume that pins its tasks: {}; add :ro \
-                 where tasks only read",
+                "writable files are copied into volumes, and what tasks write does not reach this machine: {}; add \
+                 :ro where tasks only read",
                 listed(&writable_files, NAMES_MAX)
             ));
         }
@@ -546,9 +553,11 @@ impl MountPlacer<'_> {
             .filter(|mount| sent_sources.contains(&mount.source) && !mount.path.exists())
             .map(|mount| mount.source.clone())
             .collect();
+        let mut new_sources = sent_sources;
+        new_sources.retain(|source| self.deployed_parts(source, FileLayout::Tree).is_none());
         let mut notes = Vec::new();
         for (introduction, sources) in [
-            ("read-only files travel with the stack", sent_sources),
+            ("read-only files travel with the stack", new_sources),
             (
                 "these are missing here, so they stay as deployed or start empty",
                 missing_sources,
@@ -563,7 +572,7 @@ impl MountPlacer<'_> {
     }
 
     /// Says where the volume of a directory is, and which files it receives. The result continues a sentence after
-    /// "it".
+    /// its source.
     fn describe_volume(
         &self,
         root: &Path,
@@ -574,18 +583,18 @@ impl MountPlacer<'_> {
         let volume = self.finder.cluster.volume(name);
         let is_per_node = self.finder.is_per_node(root);
         let location = match volume {
-            _ if is_per_node => format!("is volume {name} on each node"),
+            _ if is_per_node => format!("is kept in volume {name} on each node"),
             Some(volume) if !volume.node_name.is_empty() => {
-                format!("is volume {name} on node {}", volume.node_name)
+                format!("is kept in volume {name} on node {}", volume.node_name)
             }
-            Some(_) | None => format!("becomes volume {name} on the node of its first task"),
+            Some(_) | None => format!("is kept in the new volume {name}"),
         };
         let remark = if content == VolumeContent::Directory {
-            ", and gets the files of this machine that no task has changed"
+            "; each `muster up` copies your files into it, but overwrites none that a task has changed"
         } else if local.has_files() {
             NOT_SENT_REMARK
         } else if volume.is_none() && !is_per_node {
-            ", and starts empty"
+            ", which starts empty"
         } else {
             ""
         };
