@@ -109,7 +109,9 @@ impl ActionKind {
             Self::Verify => {
                 "The service's image starts on a scratch copy, without a network. The volume is untouched."
             }
-            Self::Restore => "Everything that was written since this backup leaves the volume.",
+            Self::Restore => {
+                "The backup replaces the volume's data, including everything written since."
+            }
             Self::StartJob | Self::StopJob => "The schedule stays as it is.",
             Self::PauseJob => "A run that is in progress continues.",
             Self::ResumeJob => "The schedule continues at its next time.",

@@ -212,5 +212,5 @@ fn a_scheduled_verification_uses_another_node_while_that_of_the_volume_is_down()
     lab.power_off(1);
     lab.until_shown("volume ls", "node-down");
     lab.until_shown("volume inspect --pretty db", "verification on");
-    lab.until_shown("volume ls", "ago, in");
+    lab.until_shown("volume ls", "ago, took");
 }

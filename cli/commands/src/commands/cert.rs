@@ -78,7 +78,7 @@ pub enum Command {
     /// It counts only for private names and addresses, and for the hosts that use it at present.
     #[command(after_help = "Examples:\n  muster cert root")]
     Root {
-        /// Let it count for any name; a stolen manager can then pose as any site to its clients
+        /// Make it valid for every name; a stolen manager can then pose as any site to its clients
         #[arg(long)]
         any_name: bool,
         /// Limit its use, which is the default
@@ -169,9 +169,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             };
             let root = daemon.routes().get_local_root(request).await?.into_inner();
             context.out.note(if constrained {
-                format!("this root counts for {}", root.permitted.join(", "))
+                format!("clients that trust this root accept its certificates only for {}", root.permitted.join(", "))
             } else {
-                "this root counts for any name; for browsers and laptops, leave --any-name out"
+                "clients that trust this root accept its certificates for every site on the internet; for browsers \
+                 and laptops, leave --any-name out"
                     .to_owned()
             });
             context.out.bytes(root.pem.as_bytes())

@@ -20,6 +20,7 @@ use muster_types::{
     file::FileKind,
     pin,
     rollout::{PauseReason, Rollout},
+    runs::HookState,
     service::ServiceSpec,
     stack::{
         DeploymentStep, FailureReason, RevisionCause, RevisionStatus, Stack, StackRevision,
@@ -244,6 +245,8 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
             .filter(|_| action == Action::Change && is_running)
             .map(|id| id.to_string())
             .unwrap_or_default();
+        shown.awaits_before_update =
+            is_running && matches!(service.hook(), Some(HookState::Pending));
         shown.obstacle = summary.obstacle.map(obstacle).unwrap_or_default();
         shown.rollout = service
             .rollout

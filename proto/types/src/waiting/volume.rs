@@ -90,7 +90,7 @@ impl VolumeObstacle {
     fn repair(&self, name: &str) -> Option<String> {
         let reset = format_args!("start empty with `muster volume reset {name}`");
         let import = format_args!("load a copy with `muster volume import {name}`");
-        let restore = LastBackup::Unknown.advice(name);
+        let restore = LastBackup::Unknown.advice(name, None);
         Some(match self {
             Self::Node {
                 rejection: FilterFailure::NodeDown,

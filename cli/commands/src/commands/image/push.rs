@@ -143,7 +143,10 @@ pub(crate) async fn send(
     let uploaded = try_join(uploads, show_progress).await;
     let pushed = match uploaded {
         Ok((sent_bytes, ())) => {
-            progress.show(&format!("copying {name} to its holders"), out);
+            progress.show(
+                &format!("copying {name} to the other nodes that store images"),
+                out,
+            );
             match client.finish_push(request).await {
                 Ok(response) => Ok((sent_bytes, response.into_inner())),
                 Err(status) => Err(Error::from(status)),

@@ -86,11 +86,23 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
 /// Prints for each volume of the stack whether it is pinned to a node.
 fn describe_volumes(stack: &Stack, context: &mut Context<'_>) {
     for (name, is_pinned) in volumes::pinned(stack) {
-        context.out.note(volumes::describe(name, is_pinned));
+        context
+            .out
+            .note(volumes::describe(key_of(stack, name), is_pinned));
     }
     for name in volumes::on_hosts(stack) {
-        context.out.note(volumes::describe_on_host(&name));
+        context
+            .out
+            .note(volumes::describe_on_host(key_of(stack, &name)));
     }
+}
+
+/// Returns the key of a volume in the files. Its full name depends on the stack's, which only a deployment knows.
+fn key_of<'a>(stack: &'a Stack, name: &'a str) -> &'a str {
+    let mut volumes = stack.volumes.iter();
+    volumes
+        .find(|(_, volume)| volume.name == name)
+        .map_or(name, |(key, _)| key.as_str())
 }
 
 fn finding_as_json(finding: &Finding) -> serde_json::Value {

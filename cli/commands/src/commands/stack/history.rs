@@ -49,6 +49,8 @@ const COLUMNS: &[Column] = &[
     Column::on_request("Images", "IMAGES"),
 ];
 
+/// Position of the cause in [`COLUMNS`].
+const CAUSE_COLUMN: usize = 2;
 /// Maximum number of changed services in a cell of the default table.
 const CHANGED_MAX: usize = 4;
 /// Maximum number of digests in a cell of the default table.
@@ -91,11 +93,24 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     for revision in &revisions {
         let cells = |is_short| row(name, revision, previous, undecided_revision, now, is_short);
         table.push(list::in_table(COLUMNS, cells(!args.no_trunc)));
-        full_rows.push(cells(false));
+        let mut full_row = cells(false);
+        if revision.cause() == Cause::Takeover {
+            // Scripts know the cause by this word.
+            full_row[CAUSE_COLUMN] = "takeover".to_owned();
+        }
+        full_rows.push(full_row);
         previous = Some(revision);
     }
     let list = List::new(COLUMNS, full_rows).with_table(table);
-    args.shape.print(&list, context.out)
+    args.shape.print(&list, context.out)?;
+    let mut causes = revisions.iter().map(v1::StackRevision::cause);
+    if args.shape.is_default_table() && causes.any(|cause| cause == Cause::Takeover) {
+        context.out.note(
+            "a revision of other commands records what had changed between deployments, such as by `muster secret \
+             update`; `muster audit` shows who ran them",
+        );
+    }
+    Ok(())
 }
 
 pub fn status(revision: &v1::StackRevision) -> &'static str {
@@ -216,7 +231,7 @@ pub fn cause(revision: &v1::StackRevision) -> String {
     match revision.cause() {
         Cause::Deploy => "deploy".to_owned(),
         Cause::Rollback => format!("rollback to {}", revision.rollback_to),
-        Cause::Takeover => "takeover".to_owned(),
+        Cause::Takeover => "other commands".to_owned(),
         Cause::Unspecified => "unknown".to_owned(),
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     filter::{self, Filter, Filters},
     format::{
-        list::{Column, List, ListFlags},
+        list::{self, Column, List, ListFlags},
         text::labels,
     },
     out::Out,
@@ -22,8 +22,8 @@ use crate::{
 
 /// List the named volumes of all nodes, and the pinned bind mounts
 ///
-/// A volume with the scope cluster is pinned: its tasks run on its node. One with the scope node
-/// has separate data on each node. The size is - while its node is down, and until a large volume
+/// A pinned volume (scope cluster) has its data on one node, where its tasks run. Any other (scope
+/// node) has separate data on each node. The size is - while its node is down, and until a large volume
 /// has been measured once. BACKUP is the age of the last complete backup, and VERIFIED says when
 /// a restore last worked, and how long it took.
 #[derive(clap::Args, Clone, Debug)]
@@ -63,6 +63,9 @@ const COLUMNS: &[Column] = &[
     Column::on_request("CreatedAt", "CREATED AT"),
 ];
 
+/// Position of the scope in [`COLUMNS`].
+const SCOPE_COLUMN: usize = 1;
+
 /// Maximum number of problems below the table. The column of states shows the others.
 const PROBLEMS_MAX: usize = 10;
 
@@ -77,12 +80,26 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     volumes.retain(|volume| matches_filters(volume, &filters));
     let now = context.environment.now();
     let rows = volumes.iter().map(|volume| row(volume, now));
-    args.shape
-        .print(&List::new(COLUMNS, rows.collect()), context.out)?;
+    let list = List::new(COLUMNS, rows.collect()).with_table(table(&volumes, now));
+    args.shape.print(&list, context.out)?;
     if args.shape.is_default_table() {
         print_operations_and_problems(volumes, context.out);
     }
     Ok(())
+}
+
+/// Returns the default table. It says whether a volume is pinned, because the scope `cluster` reads as if all nodes had
+/// the data.
+fn table(volumes: &[v1::Volume], now: Timestamp) -> Vec<Vec<String>> {
+    let mut titles = list::titles(COLUMNS);
+    titles[SCOPE_COLUMN] = "PINNED".to_owned();
+    let mut table = vec![list::in_table(COLUMNS, titles)];
+    for volume in volumes {
+        let mut cells = row(volume, now);
+        cells[SCOPE_COLUMN] = if is_pinned(volume) { "yes" } else { "no" }.to_owned();
+        table.push(list::in_table(COLUMNS, cells));
+    }
+    table
 }
 
 fn parse_filters(arguments: &[Filter]) -> Result<Filters, Error> {

@@ -253,7 +253,7 @@ impl LossCause {
             }
             Self::Backup { at, is_directory } => {
                 let place = if *is_directory {
-                    ", and in a directory, which must not be on that host's disk"
+                    "; its store is a directory, so check that this is not on the same host's disk"
                 } else {
                     ""
                 };

@@ -140,6 +140,10 @@ fn has_long_reason(step: &v1::StackStep) -> bool {
 
 /// Returns a string like "2 of 3 running", followed by the reason if there is one.
 fn counts(step: &v1::StackStep, reason: Option<String>) -> String {
+    if step.awaits_before_update {
+        let activity = reason.unwrap_or_else(|| "running before_update".to_owned());
+        return format!("{activity}; new tasks start after it, and any old ones keep serving");
+    }
     let goal = match (step.is_job, step.complete) {
         (true, _) => "complete",
         (false, 0) => "running",
