@@ -6,8 +6,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{self, Read, Write},
+    fs,
+    io::{self, Write},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -16,16 +16,12 @@ use std::{
 use muster_files::{Durability, write_atomically};
 use muster_proto::v1::{
     self, ComposeProject, DirectoryIdentity,
-    compose_project::{Container, Mount, container::State, mount::Source},
+    compose_project::{Container, DockerNetwork, Mount, container::State, mount::Source},
     volume_request::FindProject,
 };
 use muster_types::{
-    container::ContainerSpec,
-    lock::MutexExt,
-    project::{FILE_BYTES_MAX, inside_project},
-    volume::VolumeCopy,
+    container::ContainerSpec, lock::MutexExt, project::inside_project, volume::VolumeCopy,
 };
-use ring::digest::{SHA256, digest};
 
 use super::{Volumes, blocking, directory::VolumeDirectory, mounts::Mounts};
 use crate::executor::{
@@ -90,6 +86,7 @@ impl ComposeRecord {
             recorded.working_dir.clone_from(&project.working_dir);
             let containers = project.containers.iter().map(|container| Container {
                 state: State::Removed.into(),
+                ports: None,
                 ..container.clone()
             });
             replace_services(&mut recorded.containers, containers.collect());
@@ -169,8 +166,12 @@ impl Volumes {
                 engine.volumes = Some(volumes);
             }
         } else {
-            let (projects, volumes) =
-                tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
+            let (projects, volumes, networks) = tokio::try_join!(
+                compose::projects(socket),
+                compose::volumes(socket),
+                compose::networks(socket, &query.networks)
+            )?;
+            engine.networks = networks;
             engine.projects = projects;
             engine.volumes = Some(volumes);
         }
@@ -194,6 +195,8 @@ struct EngineContents {
     projects: Projects,
     /// The names of the volumes, each with the name of its project. `None` if the volumes are unknown.
     volumes: Option<BTreeMap<String, String>>,
+    /// The requested networks, by their names.
+    networks: BTreeMap<String, DockerNetwork>,
     /// The node runs its tasks on another engine.
     is_other_engine: bool,
     /// The directory of the volumes, if they were listed from the disk because Docker Engine does not run.
@@ -234,15 +237,6 @@ fn describe(
                 .retain(|mount| engine.may_have_source(mount));
         }
     }
-    for mount in containers
-        .iter_mut()
-        .flat_map(|container| &mut container.mounts)
-    {
-        if let Some(Source::Path(path)) = &mount.source {
-            mount.digest = digest_of(path.as_ref()).unwrap_or_default();
-        }
-    }
-    // The files of this container get no digest, because the caller has chosen their paths.
     containers.push(placeholder_container(
         query,
         project.working_dir.as_ref(),
@@ -268,6 +262,8 @@ fn describe(
     } else {
         None
     };
+    project.runs_embedded_engine = engine.is_other_engine && !engine.networks.is_empty();
+    project.networks = engine.networks;
     project.has_directory = directory.is_some();
     project.others = recorded
         .into_iter()
@@ -334,20 +330,6 @@ fn placeholder_container(query: &FindProject, dir: &Path, engine: &EngineContent
 fn is_on_this_host(directory: &DirectoryIdentity) -> bool {
     nix::unistd::gethostname().is_ok_and(|hostname| hostname == *directory.hostname)
         && fs::metadata(&directory.path).is_ok_and(|stat| stat.ino() == directory.inode)
-}
-
-/// Returns the SHA-256 digest of a file. It is empty for anything but a small regular file on a local file system.
-fn digest_of(path: &Path) -> io::Result<Vec<u8>> {
-    if Mounts::read().is_shared(path)
-        || !fs::metadata(path).is_ok_and(|stat| stat.is_file() && stat.len() <= FILE_BYTES_MAX)
-    {
-        return Ok(Vec::new());
-    }
-    let mut content = Vec::new();
-    File::open(path)?
-        .take(FILE_BYTES_MAX)
-        .read_to_end(&mut content)?;
-    Ok(digest(&SHA256, &content).as_ref().to_vec())
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod peers;
 mod plan;
 pub mod release;
 mod schedule;
+pub mod trial;
 mod verdict;
 
 pub use self::{

@@ -7,6 +7,7 @@
 mod admission;
 mod contents;
 mod homes;
+mod obstacles;
 mod project;
 mod selection;
 pub(super) mod show;
@@ -28,6 +29,7 @@ use muster_raft::{consensus::proposer, replica::current_call};
 use muster_types::{id::RequestId, stack::Stack, version::Version};
 use tonic::{Request, Response, Status};
 
+use self::obstacles::Obstacles;
 use crate::{
     api::{
         RpcResult, Streamed,
@@ -103,7 +105,10 @@ impl stacks_server::Stacks for StacksApi {
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::StackPlan> {
         self.handle.up_to_date().await?;
-        let (plan, warnings, _) = self.admit_and_plan(request.into_inner(), true).await?;
+        let request = request.into_inner();
+        let mut obstacles = Obstacles::of_dry_run(&request);
+        let planned = self.admit_and_plan(request, &mut obstacles).await;
+        let (plan, warnings, _) = obstacles.conclude(planned)?;
         let show = |state: &State| show::plan(state, &plan, warnings);
         Ok(Response::new(self.handle.replica.read(show)))
     }
@@ -131,7 +136,9 @@ impl stacks_server::Stacks for StacksApi {
         let (plan, version) = match self.handle.inspect(context.first(), check_not_deploying)? {
             Repetition::Done(version) => (None, Some(version)),
             Repetition::New(deployment_before) => {
-                let planned = self.admit_and_plan(request, false).await;
+                let planned = self
+                    .admit_and_plan(request, &mut Obstacles::default())
+                    .await;
                 // The error may be about objects that another deployment has changed only in part.
                 if planned.is_err()
                     && !is_rollback
@@ -261,8 +268,9 @@ impl StacksApi {
     async fn admit_and_plan(
         &self,
         request: v1::DeployStackRequest,
-        is_dry_run: bool,
+        obstacles: &mut Obstacles,
     ) -> Result<(StackPlan, Vec<String>, LossAdmission<'_>), Status> {
+        let is_dry_run = obstacles.is_dry_run();
         let v1::DeployStackRequest {
             stack,
             target,
@@ -277,7 +285,7 @@ impl StacksApi {
             )
         });
         let unset_variables = unset_variables(target.as_ref());
-        let goal = match target {
+        let mut goal = match target {
             None => {
                 return Err(Status::invalid_argument(
                     "the request has neither a spec nor a revision; send one",
@@ -289,7 +297,7 @@ impl StacksApi {
                 restores_secrets: restore_secrets,
             }),
             Some(Target::Spec(spec)) => DeployTarget::Spec(Box::new(
-                self.admit_stack(&stack, spec, is_dry_run, &mut remarks)
+                self.admit_stack(&stack, spec, obstacles, &mut remarks)
                     .await?,
             )),
         };
@@ -305,11 +313,14 @@ impl StacksApi {
             None if goal.may_have_writers() && !is_dry_run => self.loss_checks.await_turn().await?,
             admission => admission,
         };
-        let state = self.handle.replica.read(State::clone);
+        let mut state = self.handle.replica.read(State::clone);
         if matches!(goal, DeployTarget::Spec(_))
             && release::has_newer_file(&state, &stack, Version(basis))
         {
             return Err(status::rejected(&Rejection::StackChanged(stack)));
+        }
+        if let DeployTarget::Spec(request) = &mut goal {
+            obstacles.take_conflicts(&mut state, request);
         }
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();

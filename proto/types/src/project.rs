@@ -48,9 +48,6 @@ pub struct VolumeSource {
     pub read_only: bool,
 }
 
-/// Maximum size of a file that a takeover compares with the project's.
-pub const FILE_BYTES_MAX: u64 = 1 << 20;
-
 /// Maximum number of characters of a source in a name.
 pub const WORD_MAX: usize = 40;
 

@@ -5,11 +5,12 @@ mod commands;
 mod daily;
 mod home;
 mod includes;
+mod keys;
 mod peers;
 mod select;
-mod keys;
 mod text;
 mod unknowns;
+mod words;
 
 use muster_lab::require;
 use muster_tests::{binary, busybox, daemon::Engine, engine, laptop::Laptop};
@@ -79,7 +80,7 @@ fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
     );
     for line in [
         "read-only files travel with the stack: ./scripts",
-        "./data is data: it becomes volume shop_project.data",
+        "./data is kept in the new volume shop_project.data",
         "keep /store in a volume",
         ":8080 (port 80/tcp), and at that port of every other node",
     ] {
@@ -431,9 +432,7 @@ fn a_running_project_of_compose_is_taken_over_in_place() {
         format!("has db 'cat {all}' 'kept kept kept kept'; curl -fsm 5 http://$HOST2:8080/");
     in_project(
         &laptop,
-        &format!(
-            "admin up 2>&1 | grep './data is data: it stays in /run/media/shop/data'; {is_kept}"
-        ),
+        &format!("admin up 2>&1 | grep './data stays in /run/media/shop/data'; {is_kept}"),
     );
     in_project(
         &laptop,

@@ -178,19 +178,22 @@ fn a_release_is_planned_deployed_and_rolled_back_as_a_whole() {
         change secret shop_key, whose content differs
         change config shop_site, whose content differs
         change service shop_db and replace its tasks
-                 Image: app:1 -> app:2
-                 Secret key: shop_key, revision 1 -> shop_key, revision 2
+                 image: app:1 -> app:2
+                 secrets[key]: shop_key, revision 1 -> shop_key, revision 2
                  replace shop_db.1
+                 clients: no interruption; new tasks start first
         change service shop_migrate and run it
-                 Image: app:1 -> app:2
+                 image: app:1 -> app:2
                  start shop_migrate.1
         change service shop_api and replace its tasks
-                 Config site: shop_site, revision 1 -> shop_site, revision 2
-                 Image: app:1 -> app:2
+                 configs[site]: shop_site, revision 1 -> shop_site, revision 2
+                 image: app:1 -> app:2
                  replace shop_api.1
+                 clients: no interruption; new tasks start first
         change service shop_web and replace its tasks
-                 Image: app:1 -> app:2
+                 image: app:1 -> app:2
                  replace shop_web.1
+                 clients: no interruption; new tasks start first
     "#]]
     .assert_eq(&plan);
     check_version(&daemon, 1);

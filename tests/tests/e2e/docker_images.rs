@@ -160,3 +160,24 @@ fn a_builder_that_keeps_its_result_in_its_cache_deploys_that_result() {
         format!("{DOCKER}; echo 3 >app/version; admin stack deploy --build -c compose.yml shop");
     laptop.fails(&raced, "is not the one that was just built");
 }
+
+#[muster_lab::test(full(docker))]
+fn a_dry_run_sees_the_newer_build_that_the_deployment_would_push() {
+    require!(busybox::present());
+    let laptop = laptop(2);
+    laptop.write(
+        "compose.yml",
+        &COMPOSE.replace("build: app", "image: mine:1"),
+    );
+    let run = |script: &str| laptop.ok(&format!("{DOCKER}; {script}"));
+    run(
+        "echo 1 >app/version; docker build -q -t mine:1 app; admin image push mine:1
+        admin stack deploy -c compose.yml shop",
+    );
+    let images = run("admin image ls --cluster --quiet");
+
+    run("echo 2 >app/version; docker build -q -t mine:1 app");
+    let plan = run("admin stack deploy --dry-run -c compose.yml shop");
+    assert!(plan.contains("replace shop_web.1"), "{plan}");
+    assert_eq!(run("admin image ls --cluster --quiet"), images);
+}

@@ -90,7 +90,7 @@ fn the_data_of_a_project_stays_with_its_tasks_through_a_release_a_drain_and_a_re
     deploy(&lab, "1", SHOP);
     assert_eq!(lab.shell("shop_web", "cat /data/orders"), "first");
     let data = format!("{}/project/data", lab.hosts.dir().display());
-    assert!(deploy(&lab, "2", SHOP).contains(&format!("volume {data} is pinned to node")));
+    assert!(!deploy(&lab, "2", SHOP).contains(&format!("volume {data} is pinned")));
     assert_eq!(lab.shell("shop_db", "cat /data/orders"), "first");
     lab.muster(&format!("volume backup {data}/"));
 

@@ -1,4 +1,4 @@
-//! The containers and volumes that Docker Compose has made.
+//! The containers, volumes and networks that Docker Compose has made.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -8,18 +8,23 @@ use std::{
 };
 
 use bollard::{
-    models::{ContainerSummary, ContainerSummaryStateEnum as EngineState, MountPoint},
-    query_parameters::{ListContainersOptions, ListVolumesOptions},
+    models::{
+        ContainerSummary, ContainerSummaryStateEnum as EngineState, MountPoint, PortSummaryTypeEnum,
+    },
+    query_parameters::{ListContainersOptions, ListNetworksOptions, ListVolumesOptions},
 };
 use muster_proto::v1::{
-    ComposeProject,
-    compose_project::{Container, Mount, container::State, mount::Source},
+    ComposeProject, HostPorts,
+    compose_project::{
+        Container, DockerNetwork, Mount, NetworkMember, container::State, mount::Source,
+    },
 };
 
-use super::{client, failure, ownership, volumes::name_of};
+use super::{client, failure, networks::network_of, ownership, volumes::name_of};
 use crate::executor::{Result, volumes::is_unnamed};
 
 const PROJECT: &str = "com.docker.compose.project";
+const SERVICE: &str = "com.docker.compose.service";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the projects that have containers, by their names.
@@ -67,6 +72,68 @@ pub(crate) async fn volumes(socket: &Path) -> Result<BTreeMap<String, String>> {
         .collect())
 }
 
+/// Returns the networks with these names, each with the containers that run in it.
+pub(crate) async fn networks(
+    socket: &Path,
+    names: &[String],
+) -> Result<BTreeMap<String, DockerNetwork>> {
+    let mut networks = BTreeMap::new();
+    if names.is_empty() {
+        return Ok(networks);
+    }
+    let client = client::connect(socket, RESPONSE_TIMEOUT).await?;
+    let listed = client
+        .list_networks(None::<ListNetworksOptions>)
+        .await
+        .map_err(failure::of_engine)?;
+    let mut running = client
+        .list_containers(Some(ListContainersOptions::default()))
+        .await
+        .map_err(failure::of_engine)?;
+    running.retain(|container| !ownership::is_listed_as_task(container));
+    running.sort_by(|one, other| name_of(one).cmp(name_of(other)));
+    for network in listed {
+        let Some(name) = network.name.filter(|name| names.contains(name)) else {
+            continue;
+        };
+        let ranges = network.ipam.and_then(|ipam| ipam.config);
+        let subnets = ranges
+            .into_iter()
+            .flatten()
+            .filter_map(|range| range.subnet);
+        let members = running
+            .iter()
+            .filter_map(|container| member(container, &name));
+        let found = DockerNetwork {
+            subnets: subnets.collect(),
+            members: members.collect(),
+        };
+        networks.insert(name, found);
+    }
+    Ok(networks)
+}
+
+/// Describes the container if it is in the engine's network of this name.
+fn member(container: &ContainerSummary, network: &str) -> Option<NetworkMember> {
+    let joined = container.network_settings.as_ref()?.networks.as_ref()?;
+    if !joined.contains_key(network) {
+        return None;
+    }
+    // The engine knows a network of the cluster by its name and its id.
+    let is_connected = joined.keys().any(|name| {
+        network_of(name).is_some()
+            && name
+                .rsplit_once('.')
+                .is_some_and(|(name, _)| name == network)
+    });
+    Some(NetworkMember {
+        name: name_of(container).to_owned(),
+        project: label(container, PROJECT),
+        service: label(container, SERVICE),
+        is_connected,
+    })
+}
+
 /// Returns the directory with the volumes of an engine that does not run, and their names as [`volumes`] does. Only
 /// the engine knows their projects. It blocks.
 pub(crate) fn offline_volumes() -> Option<(String, BTreeMap<String, String>)> {
@@ -103,10 +170,23 @@ fn container(found: &ContainerSummary) -> Container {
     mounts.sort_by(|one, other| one.target.cmp(&other.target));
     Container {
         name: name_of(found).to_owned(),
-        service: label(found, "com.docker.compose.service"),
+        service: label(found, SERVICE),
         state: state.into(),
         mounts,
+        ports: Some(published_ports(found)),
     }
+}
+
+fn published_ports(container: &ContainerSummary) -> HostPorts {
+    let mut ports = HostPorts::default();
+    for port in container.ports.iter().flatten() {
+        let numbers = match port.typ {
+            Some(PortSummaryTypeEnum::UDP) => &mut ports.udp,
+            _ => &mut ports.tcp,
+        };
+        numbers.extend(port.public_port.map(u32::from));
+    }
+    ports
 }
 
 fn mount(point: &MountPoint) -> Option<Mount> {
@@ -118,6 +198,5 @@ fn mount(point: &MountPoint) -> Option<Mount> {
     Some(Mount {
         target: point.destination.clone()?,
         source: Some(source),
-        digest: Vec::new(),
     })
 }

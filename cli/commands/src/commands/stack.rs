@@ -18,6 +18,7 @@ pub mod ls;
 pub(super) mod objects;
 pub mod ps;
 pub mod relocate;
+pub(super) mod review;
 pub mod rm;
 pub mod rollback;
 pub mod services;

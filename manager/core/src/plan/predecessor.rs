@@ -8,9 +8,9 @@
 //! once.
 
 use muster_types::{
+    handover,
     id::NodeId,
     isolation::{ISOLATION_MARGIN, OnIsolation},
-    rollout::UpdateOrder,
     service::Service,
     task::{Task, Template},
     task_state::{DesiredState, TaskState},
@@ -111,16 +111,7 @@ pub(super) fn in_the_way<'t>(
 /// Returns whether two tasks of one slot must not run at once. They would compete for a host port
 /// or a volume, or at most one is wanted.
 pub(super) fn cannot_run_twice(template: &Template) -> bool {
-    let container = &template.spec.container;
-    // Most devices can be opened once.
-    let has_devices = !container.options.privileges.devices.is_empty();
-    // Both would open the same ports of the node.
-    let has_host_ports = !template.host_ports.is_empty() || container.options.host_network;
-    template.spec.on_isolation == OnIsolation::Stop
-        || has_host_ports
-        || has_devices
-        || container.options.network_of.is_some()
-        || container.mounts.iter().any(|mount| mount.is_exclusive())
+    template.stop_first_cause().is_some()
 }
 
 /// Returns whether `other`, which serves, must stop before `next` starts. Between two versions, an
@@ -145,12 +136,7 @@ pub(super) fn goes_first(
 /// Returns whether a rollout from one template to the other ends the old task before it starts the
 /// new one.
 pub(super) fn strictly_alone(service: &Service, next: &Template, old: &Template) -> bool {
-    let at_most_one = |template: &Template| template.spec.on_isolation == OnIsolation::Stop;
-    match rollout::order(service) {
-        UpdateOrder::StopFirst => true,
-        UpdateOrder::StartFirst => at_most_one(next) || at_most_one(old),
-        UpdateOrder::Auto => cannot_run_twice(next) || cannot_run_twice(old),
-    }
+    handover::stop_first_cause(rollout::order(service), next, old).is_some()
 }
 
 /// Returns the slot's tasks that were marked for shutdown, and its orphaned tasks. Some of them may

@@ -22,14 +22,10 @@ pub(super) fn config(service: &Service) -> &UpdateConfig {
 /// beside each other, because both would do the same work. A writer has one task on its data, unless it
 /// declares that it shares the data.
 pub(super) fn order(service: &Service) -> UpdateOrder {
-    let spec = &service.spec;
-    match config(service).order {
-        _ if service.run.is_some() => UpdateOrder::StopFirst,
-        UpdateOrder::StartFirst if !spec.shares_data() && !spec.written_data().is_empty() => {
-            UpdateOrder::Auto
-        }
-        order @ (UpdateOrder::Auto | UpdateOrder::StartFirst | UpdateOrder::StopFirst) => order,
+    if service.run.is_some() {
+        return UpdateOrder::StopFirst;
     }
+    service.spec.effective_order(config(service).order)
 }
 
 /// Returns whether the rollout waits for a user.

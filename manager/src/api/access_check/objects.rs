@@ -314,6 +314,8 @@ impl<'a> RequestCheck<'a> {
             services,
             networks,
             files,
+            // It only leaves obstacles out of a dry run.
+            takeover: _,
             prune: _,
             pause_on_failure: _,
             resolve_images: _,

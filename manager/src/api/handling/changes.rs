@@ -13,7 +13,10 @@ use muster_core::{
 };
 use muster_proto::metadata::NEEDS_CONSENT_METADATA;
 use muster_raft::replica::current_call;
-use muster_types::consent::{Loss, LossKind, LossKinds};
+use muster_types::{
+    consent::{Loss, LossKind, LossKinds},
+    obstacles,
+};
 use tonic::{Code, Status};
 
 use crate::api::consent;
@@ -184,8 +187,5 @@ pub(in crate::api) fn nothing_changed(reasons: &[impl ToString]) -> String {
     if reasons.len() > lines.len() {
         lines.push(format!("and {} more", reasons.len() - lines.len()));
     }
-    match lines.as_slice() {
-        [only] => format!("nothing was changed: {only}"),
-        _ => format!("nothing was changed:\n  {}", lines.join("\n  ")),
-    }
+    obstacles::message(&lines)
 }

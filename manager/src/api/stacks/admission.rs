@@ -9,7 +9,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use muster_core::{
     admission::{check_stack, privileges},
     images,
@@ -36,7 +36,7 @@ use muster_types::{
 use tokio::sync::{Mutex, OnceCell};
 use tonic::Status;
 
-use super::StacksApi;
+use super::{StacksApi, obstacles::Obstacles};
 use crate::{
     api::{
         files,
@@ -95,9 +95,10 @@ impl StacksApi {
         &self,
         stack: &str,
         spec: v1::StackSpec,
-        is_dry_run: bool,
+        obstacles: &mut Obstacles,
         remarks: &mut Remarks,
     ) -> Result<DeployRequest, Status> {
+        let is_dry_run = obstacles.is_dry_run();
         // This check comes first. Swarm still has the ports of a held stack, so the error would otherwise name them.
         let checked = self.handle.replica.read(|state| check_stack(state, stack));
         checked.map_err(|denials| changes::denied(true, &denials))?;
@@ -141,11 +142,13 @@ impl StacksApi {
                     services.iter().map(|(service, _)| &service.spec),
                     (files::kind(file_spec.kind)?, &file_spec.name),
                     &content.bytes,
-                )?;
+                )
+                .or_else(|error| obstacles.defer(error))?;
             }
-            self.admit_file(file, is_project, &mut request, remarks)?;
+            self.admit_file(file, is_project, &mut request, remarks)
+                .or_else(|error| obstacles.defer(error))?;
         }
-        self.handle.replica.read(|state| {
+        let route_files = self.handle.replica.read(|state| {
             let is_uploaded = |key: (muster_types::file::FileKind, &str)| {
                 request.files.iter().any(|file| file.key() == key)
             };
@@ -153,8 +156,15 @@ impl StacksApi {
                 self.routes
                     .check_route_files(state, &service.spec, is_uploaded)
             })
-        })?;
+        });
+        route_files.or_else(|error| obstacles.defer(error))?;
+        let as_sent: Vec<ReleaseService> = services
+            .iter()
+            .map(|(service, _)| service.clone())
+            .collect();
+        let settled_ports = obstacles.survey_ports(&self.handle, &as_sent).await;
         let preflight = SharedResolutions {
+            settled_ports,
             host: Arc::clone(&self.handle.config.preflight),
             attempts_by_image: Mutex::default(),
         };
@@ -168,12 +178,19 @@ impl StacksApi {
                 self.admit_service(service, options, resolve, &preflight, is_dry_run)
             })
             .collect();
-        let admitted: Vec<_> = stream::iter(admissions)
+        let outcomes: Vec<_> = stream::iter(admissions)
             .buffered(CONCURRENT_MAX)
-            .try_collect()
-            .await?;
+            .collect()
+            .await;
         let mut reported = BTreeSet::new();
-        for (service, service_warnings) in admitted {
+        for (outcome, sent) in outcomes.into_iter().zip(as_sent) {
+            let (service, service_warnings) = match outcome {
+                Ok(admitted) => admitted,
+                Err(error) => {
+                    obstacles.defer(error)?;
+                    (sent, Vec::new())
+                }
+            };
             request.services.push(service);
             for warning in service_warnings {
                 if reported.insert(warning.clone()) {
@@ -424,6 +441,8 @@ type Attempts = Vec<(Option<RegistryCredentials>, ResolutionCell)>;
 #[derive(Debug)]
 struct SharedResolutions {
     host: Arc<dyn Preflight>,
+    /// Ports that a dry run has reported already, or that will be free.
+    settled_ports: BTreeSet<(Protocol, u16)>,
     attempts_by_image: Mutex<BTreeMap<String, Attempts>>,
 }
 
@@ -466,6 +485,9 @@ impl Preflight for SharedResolutions {
         port: u16,
         ip: Option<std::net::IpAddr>,
     ) -> Result<(), String> {
+        if self.settled_ports.contains(&(protocol, port)) {
+            return Ok(());
+        }
         self.host.check_ingress_port(protocol, port, ip).await
     }
 }

@@ -11,7 +11,8 @@ use muster_proto::v1::{
     find_project_response::PinnedVolume,
     volume_request::{FindProject, Request},
 };
-use muster_types::{stack::owner, volume::Volume};
+use muster_raft::replica::current_call;
+use muster_types::{access::AccessRole, stack::owner, volume::Volume};
 use prost::Message as _;
 use tonic::Status;
 
@@ -37,6 +38,7 @@ impl StacksApi {
             directory,
             volumes,
             sources,
+            networks,
         } = request;
         let mut missing: BTreeSet<_> = volumes.iter().cloned().collect();
         self.handle.replica.read(|state| {
@@ -50,6 +52,7 @@ impl StacksApi {
             directory,
             volumes,
             sources,
+            networks,
         };
         let responses = self.handle.query_nodes(&Request::FindProject(query)).await;
         let mut findings = v1::FindProjectResponse {
@@ -68,7 +71,25 @@ impl StacksApi {
             missing.remove(name);
         }
         findings.missing_volumes.extend(missing);
+        if current_call::token().is_some_and(|token| token.role < AccessRole::Admin) {
+            hide_other_containers(&mut findings, &stack);
+        }
         findings
+    }
+}
+
+/// Removes the names of the containers that do not belong to the project.
+fn hide_other_containers(findings: &mut v1::FindProjectResponse, stack: &str) {
+    for project in findings.nodes.values_mut() {
+        for network in project.networks.values_mut() {
+            for member in &mut network.members {
+                if member.project != stack {
+                    member.name.clear();
+                    member.project.clear();
+                    member.service.clear();
+                }
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject, data, protection};
 use crate::volume::{ForeignWriter, SHARES_DATA_LABEL};
 use crate::waiting::VolumeObstacle;
-use crate::{endpoint::ClosedReason, show};
+use crate::{endpoint::ClosedReason, show, time::Timestamp};
 
 /// Maximum number of names in a reason. The others are counted.
 const NAMES_SHOWN_MAX: usize = 4;
@@ -26,7 +26,7 @@ impl Problem {
         let history = format_args!("read `muster stack history {name}`");
         let reset = format_args!("start empty with `muster volume reset {name}`");
         let import = format_args!("load a copy with `muster volume import {name}`");
-        let restore = self.backup.advice(name);
+        let restore = self.backup.advice(name, self.since);
         match &self.cause {
             Cause::NoLeader { detail } => (
                 detail.clone(),
@@ -543,12 +543,21 @@ impl Problem {
 
 impl LastBackup {
     /// Returns an item of a list of steps with its comma, or an empty string.
-    pub(crate) fn advice(self, volume: &str) -> String {
+    ///
+    /// `since` is the start of the problem. The backup's age at that time is the period whose writes a restore loses.
+    pub(crate) fn advice(self, volume: &str, since: Option<Timestamp>) -> String {
         match self {
             Self::Unknown => format!("run `muster volume restore {volume}` if it has a backup, "),
             Self::None => String::new(),
             Self::At(time) => {
-                format!("load its backup of {time} with `muster volume restore {volume}`, ")
+                let backup = match since.filter(|since| *since > time) {
+                    Some(since) => {
+                        let age = show::age(since.since(time)).to_lowercase();
+                        format!("its backup from {age} before the failure")
+                    }
+                    None => "its last backup".to_owned(),
+                };
+                format!("load {backup} with `muster volume restore {volume}`, ")
             }
         }
     }

@@ -8,11 +8,11 @@
 //! - It is newer than the cluster's image of that name, so an old build does not replace a colleague's push.
 //! - It has at least as many platforms as the cluster's image, so it runs on the same nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_archive::LocalImage;
 use muster_proto::v1::{self, locate_images_response::Location};
-use muster_types::{pin::full_tag, registry::Registry};
+use muster_types::{obstacles, pin::full_tag, registry::Registry};
 use tonic::Code;
 
 use super::{
@@ -21,6 +21,23 @@ use super::{
     push,
 };
 use crate::{connect::Daemon, context::Context, error::Error};
+
+/// What becomes of the images that the cluster needs.
+#[derive(Debug)]
+pub(crate) enum Delivery<'a> {
+    Push,
+    /// A dry run pushes nothing, and collects the images here by their names.
+    Collect(&'a mut BTreeMap<String, LocalImage>),
+}
+
+impl Delivery<'_> {
+    fn has_collected(&self, name: &str) -> bool {
+        match self {
+            Self::Push => false,
+            Self::Collect(images) => images.contains_key(name),
+        }
+    }
+}
 
 /// Returns each name together with what the cluster and its nodes have under that name.
 pub(crate) async fn locate(
@@ -38,6 +55,16 @@ pub(crate) async fn locate(
 /// Pushes those of the images that this machine has built, and that some node or a backup store lacks.
 pub(crate) async fn local_images<'a>(
     names: impl IntoIterator<Item = &'a str>,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    deliver_local_images(names, &mut Delivery::Push, daemon, context).await
+}
+
+/// Like [`local_images`], for a dry run too.
+pub(crate) async fn deliver_local_images<'a>(
+    names: impl IntoIterator<Item = &'a str>,
+    delivery: &mut Delivery<'_>,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
@@ -59,7 +86,7 @@ pub(crate) async fn local_images<'a>(
         Err(error) => return Err(error),
     };
     for (name, location) in locations {
-        share_if_needed(&name, location, &builders, daemon, context).await?;
+        share_if_needed(&name, location, &builders, delivery, daemon, context).await?;
     }
     Ok(())
 }
@@ -76,6 +103,7 @@ async fn share_if_needed(
     name: &str,
     mut location: Location,
     builders: &[ImageBuilder],
+    delivery: &mut Delivery<'_>,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
@@ -100,7 +128,7 @@ async fn share_if_needed(
     let Some(candidate) = Candidate::find(name, builders).await else {
         return Ok(());
     };
-    let outcome = push_if_newer(&candidate, &location, daemon, context).await;
+    let outcome = push_if_newer(&candidate, &location, delivery, daemon, context).await;
     if outcome.is_err() && (nodes_have_image || id_on_nodes.as_ref() == Some(&candidate.id)) {
         context.out.note(format_args!(
             "image {name} is not pushed; the nodes have it, and backups copy it from a manager"
@@ -114,6 +142,7 @@ async fn share_if_needed(
 /// for images that no node may pull.
 pub(crate) async fn require(
     names: Vec<String>,
+    delivery: &mut Delivery<'_>,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
@@ -125,12 +154,12 @@ pub(crate) async fn require(
         // It is not enough that the present nodes have the image, because a node that joins later would pull it.
         location.common_id = None;
         if let Some(candidate) = Candidate::find(&name, &builders).await {
-            push_if_newer(&candidate, &location, daemon, context).await?;
+            push_if_newer(&candidate, &location, delivery, daemon, context).await?;
         }
     }
     let mut problems = Vec::new();
     for (name, location) in locate(daemon, names).await? {
-        if location.configs.is_empty() {
+        if location.configs.is_empty() && !delivery.has_collected(&name) {
             problems.push(format!(
                 "image {name} has pull_policy: never, and is not among the cluster's images; build it here, or run \
                  `muster image push {name}`"
@@ -140,10 +169,7 @@ pub(crate) async fn require(
     if problems.is_empty() {
         return Ok(());
     }
-    Err(Error::Failed(format!(
-        "nothing was deployed: {}",
-        problems.join("\n")
-    )))
+    Err(Error::Failed(obstacles::message(&problems)))
 }
 
 /// An image on this machine that may have to be pushed.
@@ -180,6 +206,7 @@ struct Inspection {
 async fn push_if_newer(
     candidate: &Candidate<'_>,
     location: &Location,
+    delivery: &mut Delivery<'_>,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
@@ -199,15 +226,26 @@ async fn push_if_newer(
     }
     let has_enough_platforms = inspection.configs.len() >= location.configs.len();
     if inspection.is_built_here && is_newer && has_enough_platforms {
+        let verb = match delivery {
+            Delivery::Push => "sharing",
+            Delivery::Collect(_) => "the deployment would share",
+        };
         context.out.note(format_args!(
-            "sharing image {name}, which {} has on this machine",
+            "{verb} image {name}, which {} has on this machine",
             builder.name
         ));
         let mut image = inspection.export.unwrap_or_default();
         if image.variants.is_empty() {
             builder.save(name, &mut image).await?;
         }
-        push::send(name, &image, daemon, context.out).await?;
+        match delivery {
+            Delivery::Push => {
+                push::send(name, &image, daemon, context.out).await?;
+            }
+            Delivery::Collect(images) => {
+                images.insert(name.to_owned(), image);
+            }
+        }
     } else if cluster_has_name {
         context.out.warn(&[format!(
             "the cluster's image {name} is used, and may differ from the one on this machine; \

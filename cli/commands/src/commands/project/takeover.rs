@@ -18,10 +18,11 @@ use muster_compose::{
     stack::{ProjectMount, StackService},
 };
 use muster_proto::v1::{
-    ComposeProject, NodeSilence,
+    ComposeProject, HostPorts, NodeSilence,
     compose_project::{self, Container, container::State, mount::Source},
 };
 use muster_types::{
+    endpoint::Protocol,
     mount::{Mount, MountSource, VolumePart, plain_path},
     project::{SOURCE_LABEL, inside_project, unnamed_source},
     service::ServiceSpec,
@@ -31,30 +32,38 @@ use super::{
     ClusterView,
     homes::{LocalState, can_be_pinned},
 };
-use crate::format::text::{listed, one_line};
+use crate::{
+    commands::stack::review::{Review, RunningProject},
+    format::text::{listed, one_line},
+};
 
 /// Maximum number of names that a message lists.
 const NAMES_MAX: usize = 10;
 
-/// Checks the containers that Docker Compose has on the nodes. Returns the reasons why the stack must not be deployed
-/// yet, and warnings. `has_chosen_name` is true if the user has named the stack with `-p`.
+/// Checks the containers that Docker Compose has on the nodes. Returns a review with their obstacles, and warnings.
+/// `has_chosen_name` is true if the user has named the stack with `-p`.
 pub(super) fn check(
     stack: &Stack,
     cluster: &ClusterView,
     has_chosen_name: bool,
-) -> (Vec<String>, Vec<String>) {
-    let mut obstacles = Vec::new();
+) -> (Review, Vec<String>) {
+    let mut review = Review::default();
     let mut warnings = Vec::new();
     let name = &stack.name;
     let is_first_deployment = cluster.is_first_deployment();
     for (node, project) in &cluster.project.nodes {
         let dir = one_line(&project.working_dir);
         if let Some(running) = container_names(stack, project, State::Running) {
-            obstacles.push(format!(
-                "Docker Compose runs this project on node {node} ({running}); stop it there with `docker compose -p \
-                 {name} down`, without -v, and `muster up` continues on its volumes and directories; if {dir} is \
-                 another project, choose another name with -p"
-            ));
+            review.running_projects.push(RunningProject {
+                description: format!("Docker Compose runs this project on node {node} ({running})"),
+                next_step: format!(
+                    "stop it there with `docker compose -p {name} down`, without -v, and `muster up` continues on \
+                     its volumes and directories"
+                ),
+                alternative: format!("if {dir} is another project, choose another name with -p"),
+            });
+            let ports = released_ports(stack, project);
+            review.takeover.ports.insert(node.clone(), ports);
         } else if let Some(stopped) = container_names(stack, project, State::Stopped) {
             warnings.push(format!(
                 "Docker may start the stopped containers of this project on node {node} again ({stopped}); remove \
@@ -67,13 +76,39 @@ pub(super) fn check(
         {
             let compose_name = one_line(compose_name);
             let compose_dir = one_line(compose_dir);
-            obstacles.push(format!(
+            review.obstacles.push(format!(
                 "Docker Compose has {compose_dir} on node {node} as project {compose_name}; if that is this one, take \
                  it over with `muster up -p {compose_name}`, and otherwise run `muster up -p {name}`"
             ));
         }
     }
-    (obstacles, warnings)
+    (review, warnings)
+}
+
+/// Returns the ports of a node that `docker compose down` releases.
+fn released_ports(stack: &Stack, project: &ComposeProject) -> HostPorts {
+    let mut released = HostPorts::default();
+    for container in &project.containers {
+        if container.state() != State::Running {
+            continue;
+        }
+        if let Some(ports) = &container.ports {
+            released.tcp.extend(&ports.tcp);
+            released.udp.extend(&ports.udp);
+            continue;
+        }
+        // A node of version 0.3 reports no ports, so the container is taken to have those of its service.
+        let Some(service) = stack.services.get(&container.service) else {
+            continue;
+        };
+        for port in &service.spec.endpoint.ports {
+            match port.protocol {
+                Protocol::Tcp => released.tcp.push(port.published.into()),
+                Protocol::Udp => released.udp.push(port.published.into()),
+            }
+        }
+    }
+    released
 }
 
 /// Lists the containers in this state that belong to a service of the stack. Returns `None` if there are none.
@@ -342,9 +377,11 @@ fn changed_data_error(
     };
     let mut mounts = service.spec.task.container.mounts.iter();
     let new_mount = mounts.find(|mount| mount.is_at(&old_mount.target) && mount.is_exclusive())?;
-    // A file is copied into a volume only if it equals the node's file, so that is the same data.
-    let is_copied_file =
-        new_mount.volume_part() == Some(&VolumePart::File) && !old_mount.digest.is_empty();
+    // Version 0.3 has copied small files into volumes, which have had the current data since.
+    let is_copied_file = new_mount.volume_part() == Some(&VolumePart::File)
+        && new_mount
+            .data_source()
+            .is_some_and(|name| cluster.volume(name).is_some());
     if is_copied_file {
         return None;
     }

@@ -10,7 +10,9 @@ use expect_test::expect;
 use muster_compose::{Findings, Stack};
 use muster_proto::v1::{
     ComposeProject, NodeSilence,
-    compose_project::{self, Container, container::State, mount::Source},
+    compose_project::{
+        self, Container, DockerNetwork, NetworkMember, container::State, mount::Source,
+    },
     find_project_response::PinnedVolume,
 };
 use muster_types::{
@@ -19,7 +21,7 @@ use muster_types::{
     validate,
 };
 
-use super::{ClusterView, ProjectFlags, mounts, takeover};
+use super::{ClusterView, ProjectFlags, mounts, networks, takeover};
 use crate::environment::ProcessEnvironment;
 
 /// A checkout of the project `shop`.
@@ -72,8 +74,12 @@ impl Checkout {
         };
         let project = flags.load(&ProcessEnvironment, &mut findings).unwrap();
         let mut stack = project.stack("shop", &mut findings);
-        let (mut obstacles, warnings) = takeover::check(&stack, cluster, false);
-        obstacles.extend(takeover::check_data(&stack, cluster, &["empty".to_owned()]));
+        let (mut review, warnings) = takeover::check(&stack, cluster, false);
+        review
+            .obstacles
+            .extend(takeover::check_data(&stack, cluster, &["empty".to_owned()]));
+        networks::check(&stack, cluster, &[], &mut review);
+        let obstacles = review.all_obstacles();
         takeover::adopt_unnamed_volumes(&mut stack, cluster, &mut findings);
         let placed = mounts::place(&mut stack, &project.origin, cluster, &mut findings);
         if !findings.has_errors() {
@@ -168,13 +174,13 @@ fn of_compose(state: State, mounts: &[(&str, Source)]) -> ComposeProject {
     let mount = |(target, source): &(&str, Source)| compose_project::Mount {
         target: (*target).to_owned(),
         source: Some(source.clone()),
-        digest: Vec::new(),
     };
     let container = Container {
         name: "shop-db-1".to_owned(),
         service: "db".to_owned(),
         state: state.into(),
         mounts: mounts.iter().map(mount).collect(),
+        ports: None,
     };
     ComposeProject {
         containers: vec![container],
@@ -208,17 +214,18 @@ fn from_a_laptop_files_travel_and_data_gets_volumes_that_any_checkout_finds() {
         web /etc/caddy <- Seed shop_files.caddy
         web /sites <- Seed shop_files.caddy
         read-only files travel with the stack: ./public and ./site.conf
-        ./caddy is data: it becomes volume shop_project.caddy on the node of its first task, and gets the files of this machine that no task has changed
-        ./pg is data: it becomes volume shop_project.pg on the node of its first task, and starts empty
-        ./public/uploads is data: it becomes volume shop_project.public-uploads-c46d9fb2 on the node of its first task, and starts empty
-        writable files travel with the stack, and each is kept in a volume that pins its tasks: ./init.sql; add :ro where tasks only read
+        ./caddy is kept in the new volume shop_project.caddy; each `muster up` copies your files into it, but overwrites none that a task has changed
+        ./pg is kept in the new volume shop_project.pg, which starts empty
+        ./public/uploads is kept in the new volume shop_project.public-uploads-c46d9fb2, which starts empty
+        writable files are copied into volumes, and what tasks write does not reach this machine: ./init.sql; add :ro where tasks only read
     "#]].assert_eq(&Checkout::with(SHOP_FILES).up(&SHOP, &mut cluster));
     let first = cluster.services.clone();
     // It has local data that is too large to send, and lacks directories that the first one had.
     let said =
         Checkout::with("site.conf init.sql public/index.html +pg/base").up(&SHOP, &mut cluster);
-    let note = "./pg is data: it is volume shop_project.pg on node host1; the files of this machine are not sent";
-    assert!(said.contains(note), "{said}");
+    for advice in ["is kept in", "travel with the stack", "are copied"] {
+        assert!(!said.contains(advice), "{said}");
+    }
     assert_eq!(cluster.services, first);
 }
 
@@ -231,20 +238,20 @@ fn on_a_node_data_stays_in_place_also_after_down_and_from_a_laptop() {
     let node = Checkout::with(&format!("{SHOP_FILES} +pg/base"));
     expect![[r#"
         db /data <- /HERE/pg
-        db /init.sql <- shop_project.init-sql-d3386346 File
+        db /init.sql <- /HERE/init.sql
         db /uploads <- /HERE/public/uploads
-        db /init.sql <- Seed shop_files.init-sql-d3386346
         web /srv/uploads <- /HERE/public/uploads ro
         web /etc/caddy <- /HERE/caddy
         web /sites <- /HERE/caddy/sites ro
         web /etc/site.conf <- Tree shop_files.site-conf-b24974b7
         web /srv <- Tree shop_files.public
         read-only files travel with the stack: ./public and ./site.conf
-        ./caddy is data: it stays where it is
-        ./pg is data: it stays where it is
-        ./public/uploads is data: it stays where it is, and is empty
-        writable files travel with the stack, and each is kept in a volume that pins its tasks: ./init.sql; add :ro where tasks only read
-    "#]].assert_eq(&node.up(&SHOP, &mut cluster));
+        ./caddy stays where it is
+        ./init.sql stays where it is
+        ./pg stays where it is
+        ./public/uploads stays where it is, and is empty
+    "#]]
+    .assert_eq(&node.up(&SHOP, &mut cluster));
     let first = std::mem::take(&mut cluster.services);
     let said = Checkout::with("pg/base").up(&["db: ./pg:/data"], &mut cluster);
     assert!(said.starts_with("./pg has files here, but"), "{said}");
@@ -260,17 +267,14 @@ fn data_keeps_its_home_when_the_file_mounts_more_or_less_of_it() {
     let steps = ["db: ./a/b:/b", "db: ./a:/a", "db: ./a/b/c:/c ./a/d:/d:ro"];
     expect![[r#"
         db /b <- shop_project.a-b-906f2a18
-        ./a/b is data: it becomes volume shop_project.a-b-906f2a18 on the node of its first task, and starts empty
+        ./a/b is kept in the new volume shop_project.a-b-906f2a18, which starts empty
 
         db /a <- shop_project.a
         db /a/b <- shop_project.a-b-906f2a18
-        ./a is data: it becomes volume shop_project.a on the node of its first task, and starts empty
-        ./a/b is data: it is volume shop_project.a-b-906f2a18 on node host1
+        ./a is kept in the new volume shop_project.a, which starts empty
 
         db /c <- shop_project.a-b-906f2a18 Below("c")
         db /d <- shop_project.a Below("d") ro
-        ./a/b is data: it is volume shop_project.a-b-906f2a18 on node host1
-        ./a is data: it is volume shop_project.a on node host1
     "#]]
     .assert_eq(
         &steps
@@ -311,10 +315,10 @@ fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
         db /media <- shop_project.media
         db /conf <- shop_project.conf
         db /conf <- Seed shop_files.conf
-        ./conf is data: it becomes volume shop_project.conf on the node of its first task, and gets the files of this machine that no task has changed
-        ./media is data: it becomes volume shop_project.media on the node of its first task; the files of this machine are not sent, but `muster cp` copies them
-        ./other is data: it becomes volume shop_project.other on the node of its first task, and starts empty
-        ./pg is data: it stays in /srv/releases/7/pg on its node
+        ./conf is kept in the new volume shop_project.conf; each `muster up` copies your files into it, but overwrites none that a task has changed
+        ./media is kept in the new volume shop_project.media; the files of this machine are not sent, but `muster cp` copies them
+        ./other is kept in the new volume shop_project.other, which starts empty
+        ./pg stays in /srv/releases/7/pg on its node
 
         the cluster has data in /mnt/minio/other, which may be that of ./other; write that path here, or run `muster volume rm /mnt/minio/other`, which leaves its files alone
         ./media does not fit into the 16MiB and 20000 files that travel with one stack; build it into the image, or put it on a node and write its absolute path
@@ -334,7 +338,6 @@ fn files_that_were_sent_never_give_way_to_an_older_or_an_empty_directory() {
     let said = ["", "+dist/film"].map(|names| Checkout::with(names).up(&services, &mut cluster));
     expect![[r#"
         db /dist <- Tree shop_files.dist
-        read-only files travel with the stack: ./dist
         these are missing here, so they stay as deployed or start empty: ./dist
 
         ./dist does not fit into the 16MiB and 20000 files that travel with one stack; build it into the image, or put it on a node and write its absolute path
@@ -491,9 +494,9 @@ fn a_project_of_compose_is_taken_over_with_all_of_its_data() {
         db /certs <- /srv/shop/certs ro
         db /conf <- Tree shop_files.conf
         read-only files travel with the stack: ./conf
-        ./app.ini is data: it stays in /srv/shop/app.ini on its node; the files of this machine are not sent, but `muster cp` copies them
-        ./pg is data: it stays in /srv/shop/pg on its node; the files of this machine are not sent, but `muster cp` copies them
-        ./certs is data: it stays in /srv/shop/certs on its node
+        ./app.ini stays in /srv/shop/app.ini on its node; the files of this machine are not sent, but `muster cp` copies them
+        ./pg stays in /srv/shop/pg on its node; the files of this machine are not sent, but `muster cp` copies them
+        ./certs stays in /srv/shop/certs on its node
     "#]].assert_eq(&checkout.up(&services, &mut cluster));
     let first = cluster.services.clone();
     cluster.project.nodes.clear();
@@ -512,4 +515,52 @@ fn a_project_of_compose_is_taken_over_with_all_of_its_data() {
         Docker may start the stopped containers of this project on node host1 again (shop-db-1); remove them there with `docker compose -p shop down`, without -v
         db /declared <- shop_db.{{.Task.Slot}}.declared
     "#]].assert_eq(&checkout.up(&["db: /declared"], &mut with_node(of_other)));
+}
+
+#[test]
+fn a_writable_file_keeps_the_volume_that_it_has_and_otherwise_its_path() {
+    let checkout = Checkout::with("users.json");
+    let services = ["db: ./users.json:/users.json"];
+    let on_node = ComposeProject {
+        has_directory: true,
+        ..ComposeProject::default()
+    };
+    let said = checkout.up(&services, &mut with_node(on_node.clone()));
+    assert!(
+        said.starts_with("db /users.json <- /HERE/users.json\n"),
+        "{said}"
+    );
+
+    let mut cluster = ClusterView::default();
+    checkout.up(&services, &mut cluster);
+    let first = cluster.services.clone();
+    cluster.project.nodes = with_node(on_node).project.nodes;
+    checkout.up(&services, &mut cluster);
+    assert_eq!(cluster.services, first);
+}
+
+#[test]
+fn compose_keeps_running_while_a_container_would_be_cut_off() {
+    for is_connected in [false, true] {
+        let proxy = NetworkMember {
+            name: "edge-proxy-1".to_owned(),
+            project: "edge".to_owned(),
+            service: "proxy".to_owned(),
+            is_connected,
+        };
+        let network = DockerNetwork {
+            subnets: Vec::new(),
+            members: vec![proxy],
+        };
+        let mut project = of_compose(State::Running, &[]);
+        project.networks.insert("shop_default".to_owned(), network);
+        let said = Checkout::with("").up(&["db: /a:/a"], &mut with_node(project));
+        let connection = "`muster network connect --alias proxy shop_default edge-proxy-1`";
+        assert_eq!(said.contains(connection), !is_connected, "{said}");
+        assert_eq!(
+            said.contains("docker compose -p shop down"),
+            is_connected,
+            "{said}"
+        );
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! The command reads the files, asks the cluster what it has of the project, adapts the mounts, and hands the stack to
 //! [`StackDeployment`]. Before it changes anything, it collects *obstacles*: reasons not to deploy yet, such as a
-//! service that could start without its data. Any obstacle fails the command, but a dry run prints its plan first.
+//! service that could start without its data. Any obstacle fails the command, which then lists all of them.
 
 use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
 
@@ -12,7 +12,7 @@ use muster_proto::v1;
 use muster_types::{mount::Mount, stack::owner};
 
 use super::{
-    ClusterView, ProjectFlags, addresses, included_names, mounts, one_off,
+    ClusterView, ProjectFlags, addresses, included_names, mounts, networks, one_off,
     selection::{Purpose, SelectionFlags, ServiceChoices},
     takeover,
 };
@@ -22,7 +22,7 @@ use crate::{
         stack::{
             deploy::{ResolveImage, StackDeployment, check_context},
             deployed,
-            deployment::DeploymentFlags,
+            deployment::{DeploymentFlags, PlanFormat},
             files::{ComposeEnvironment, usable},
             objects,
         },
@@ -65,6 +65,9 @@ pub struct Args {
     /// Show the plan, and change nothing in the cluster; images are built, but not pushed
     #[arg(long)]
     pub dry_run: bool,
+    /// Layout of the plan of --dry-run
+    #[arg(long, value_enum, default_value_t, value_name = "LAYOUT")]
+    pub format: PlanFormat,
     /// Build no images, and use those of the last build
     #[arg(long)]
     pub no_build: bool,
@@ -153,34 +156,31 @@ pub(super) async fn deploy(
         one_off::drop_builds_in_use(&mut builds, &stack, &cluster);
     }
     let has_chosen_name = args.project.project_name.is_some();
-    let (mut obstacles, warnings) = takeover::check(&stack, &cluster, has_chosen_name);
+    let (mut review, warnings) = takeover::check(&stack, &cluster, has_chosen_name);
+    let obstacles = &mut review.obstacles;
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
     obstacles.extend(included_names::check_up(&project, &stack, &cluster, &daemon).await?);
-    // Any other obstacle may be the reason why a volume is missing.
+    // Each of those obstacles may be the reason why a volume is missing.
     if obstacles.is_empty() {
         obstacles.extend(deployed::missing_external_volumes(&stack, &cluster.project));
     }
     obstacles.extend_from_slice(&choices.obstacles);
+    let existing_networks = networks::of_cluster(&cluster, &daemon).await?;
+    networks::check(&stack, &cluster, &existing_networks, &mut review);
     // Even a dry run would show a wrong plan.
     let prunes_beside_profile = args.remove_orphans && has_inactive_service(&project, &cluster);
-    fail_on_obstacles(
-        choices
-            .leader_obstacle(prunes_beside_profile, &cluster)
-            .as_slice(),
-    )?;
-    // A dry run shows its plan first.
-    if !args.dry_run {
-        fail_on_obstacles(&obstacles)?;
+    if let Some(obstacle) = choices.leader_obstacle(prunes_beside_profile, &cluster) {
+        return Err(Error::Failed(format!("nothing was changed: {obstacle}")));
     }
-    context.out.warn(&warnings);
+    review.warn(&warnings, context.out);
     takeover::adopt_unnamed_volumes(&mut stack, &cluster, &mut findings);
     let placed = mounts::place(&mut stack, &project.origin, &cluster, &mut findings);
     if !findings.has_errors() {
         takeover::check_mounts(&stack, &cluster, &mut findings);
     }
     muster_compose::volumes::warn(&stack, &mut findings);
-    usable(&findings, context.out)?;
-    if !args.dry_run {
+    review.add_findings(&findings, context.out);
+    if !args.dry_run && !review.has_obstacles() {
         for directory in &placed.missing_directories {
             // The directory shows the managers which node this is. If this user may not create it, the engine does.
             let _ = std::fs::create_dir_all(directory);
@@ -195,6 +195,7 @@ pub(super) async fn deploy(
         wait_timeout: wait_seconds.map(|seconds| Duration::from_secs(seconds.into())),
         flags: DeploymentFlags {
             dry_run: args.dry_run,
+            format: args.format,
             detach: false,
             quiet: args.quiet,
         },
@@ -208,29 +209,14 @@ pub(super) async fn deploy(
         unset_variables: deployed::unset_variables(&findings),
     };
     deployment.notes.extend(choices.notes);
-    if purpose != Purpose::Up {
+    if purpose != Purpose::Up && !review.has_obstacles() {
         one_off::adapt(&mut deployment, &project, &cluster, &daemon, context).await?;
-        return deployment.run(&daemon, context).await;
     }
-    if let Err(error) = deployment.run(&daemon, context).await {
-        // Only a dry run gets here with obstacles, and they may explain its error.
-        context.out.warn(&obstacles);
-        return Err(error);
-    }
-    if args.dry_run {
-        return fail_on_obstacles(&obstacles);
-    }
-    addresses::print(&project.compose_name, args.quiet, &daemon, context).await
-}
-
-fn fail_on_obstacles(obstacles: &[String]) -> Result<(), Error> {
-    if obstacles.is_empty() {
+    deployment.run_after(review, &daemon, context).await?;
+    if purpose != Purpose::Up || args.dry_run {
         return Ok(());
     }
-    Err(Error::Failed(format!(
-        "nothing was changed: {}",
-        obstacles.join("\n")
-    )))
+    addresses::print(&project.compose_name, args.quiet, &daemon, context).await
 }
 
 /// Treats each service as if it had `pull_policy: never`.
@@ -268,6 +254,7 @@ async fn survey(
         stack: stack.name.clone(),
         volumes: volume_names.map(str::to_owned).collect(),
         sources: writable_mounts.map(|mount| mount.source.clone()).collect(),
+        networks: networks::names(stack),
         directory: directory_identity(dir, context),
     };
     let project = daemon.stacks().find_project(request).await?.into_inner();

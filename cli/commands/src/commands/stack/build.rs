@@ -18,9 +18,14 @@ use muster_types::placement::go_architecture;
 use super::{
     deploy,
     files::{FileFlags, usable},
+    review::Review,
 };
 use crate::{
-    commands::image::{builder::ImageBuilder, push, share},
+    commands::image::{
+        builder::ImageBuilder,
+        push,
+        share::{self, Delivery},
+    },
     connect::Daemon,
     context::Context,
     error::Error,
@@ -77,8 +82,24 @@ pub(super) async fn build_and_push(
     Ok(())
 }
 
+/// Runs all builds, and returns the images that a deployment would push, by name. What would make the deployment fail
+/// becomes an obstacle of the review.
+pub(super) async fn unpushed(
+    stack: &Stack,
+    builds: &Builds,
+    review: &mut Review,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> BTreeMap<String, LocalImage> {
+    let built = build(builds, daemon, context).await;
+    let mut images = review.note(built).unwrap_or_default();
+    let delivery = Delivery::Collect(&mut images);
+    review.note(deliver_unbuilt_images(stack, builds, delivery, daemon, context).await);
+    images
+}
+
 /// Runs all builds. Returns the images that differ from the cluster's, by name.
-pub(super) async fn build(
+async fn build(
     builds: &Builds,
     daemon: &Daemon,
     context: &mut Context<'_>,
@@ -202,6 +223,16 @@ pub(super) async fn provide_unbuilt_images(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    deliver_unbuilt_images(stack, builds, Delivery::Push, daemon, context).await
+}
+
+async fn deliver_unbuilt_images(
+    stack: &Stack,
+    builds: &Builds,
+    mut delivery: Delivery<'_>,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let mut build_only_images = Vec::new();
     let mut plain_images = Vec::new();
     for service in stack.services.values() {
@@ -225,8 +256,8 @@ pub(super) async fn provide_unbuilt_images(
         .into_iter()
         .partition(|image| is_never_pulled(stack, image));
     let never_pulled_images = never_pulled_images.into_iter().map(str::to_owned).collect();
-    share::require(never_pulled_images, daemon, context).await?;
-    share::local_images(pullable_images, daemon, context).await
+    share::require(never_pulled_images, &mut delivery, daemon, context).await?;
+    share::deliver_local_images(pullable_images, &mut delivery, daemon, context).await
 }
 
 /// Returns whether only the build of a service that is not deployed this time can provide the image.

@@ -10,7 +10,6 @@ use std::{
 };
 
 use clap::ValueEnum;
-use muster_archive::LocalImage;
 use muster_compose::{
     Dialect, Findings, Stack,
     build::Builds,
@@ -28,7 +27,9 @@ use super::{
     deployed,
     deployment::{Deployment, DeploymentFlags},
     files::{FileFlags, usable},
-    objects, volume_notes,
+    objects,
+    review::Review,
+    volume_notes,
 };
 use crate::connect::context_file::ContextFile;
 use crate::{
@@ -105,9 +106,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     project::check_is_no_project(&stack.name, services.iter().map(|service| &service.spec))
         .map_err(|error| Error::Failed(error.to_string()))?;
     let specs = services.iter().map(|service| &service.spec);
-    deployed::check_external_volumes(&stack, specs, &daemon).await?;
+    let mut review = Review::with_warnings_of(&findings);
+    review.note(deployed::check_external_volumes(&stack, specs, &daemon).await);
     if !args.build {
-        context.out.warn(&unbuilt_images(&stack));
+        review.warn(&unbuilt_images(&stack), context.out);
     }
     let deployment = StackDeployment {
         stack,
@@ -121,7 +123,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         notes: Vec::new(),
         unset_variables: deployed::unset_variables(&findings),
     };
-    deployment.run(&daemon, context).await
+    deployment.run_after(review, &daemon, context).await
 }
 
 /// Returns a warning for each service whose `build` the deployment leaves out.
@@ -175,7 +177,7 @@ impl StackDeployment {
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<v1::StackPlan, Error> {
-        let request = self.request(true, daemon, context).await?;
+        let request = self.request_for_plan(daemon, context).await?;
         let send = async || {
             let response = daemon.stacks().plan_stack(request.clone()).await;
             Ok(response?.into_inner())
@@ -183,31 +185,19 @@ impl StackDeployment {
         retry::when_overtaken(send).await
     }
 
-    async fn request(
+    pub(super) async fn request(
         &self,
-        is_dry_run: bool,
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<v1::DeployStackRequest, Error> {
         daemon.check_leader_version().await?;
         let stack = &self.stack;
-        let builds = &self.builds;
         let specs = stack.services.values().map(|service| &service.spec);
         let images = specs.map(|spec| spec.task.container.image.as_str());
         let credentials = self.auth.credentials(images, daemon, context).await?;
-        // A dry run pushes nothing, so its request has to describe the images that a real run would push.
-        let unpushed_images = if is_dry_run {
-            super::build::build(builds, daemon, context).await?
-        } else {
-            BTreeMap::new()
-        };
         let request = v1::DeployStackRequest {
             stack: stack.name.clone(),
-            target: Some(Target::Spec(stack_spec(
-                self,
-                &credentials,
-                &unpushed_images,
-            ))),
+            target: Some(Target::Spec(stack_spec(self, &credentials))),
             restore_secrets: false,
         };
         if request.encoded_len() > REQUEST_BYTES_MAX {
@@ -221,18 +211,13 @@ impl StackDeployment {
         Ok(request)
     }
 
-    pub(in crate::commands) async fn run(
-        self,
-        daemon: &Daemon,
-        context: &mut Context<'_>,
-    ) -> Result<(), Error> {
-        let request = self.request(self.flags.dry_run, daemon, context).await?;
+    /// Pushes the images and deploys the stack. Commands call [`Self::run_after`], which also makes dry runs.
+    pub(super) async fn run(self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
+        let request = self.request(daemon, context).await?;
         let stack = &self.stack;
         let builds = &self.builds;
-        if !self.flags.dry_run {
-            super::build::build_and_push(builds, daemon, context).await?;
-            super::build::provide_unbuilt_images(stack, builds, daemon, context).await?;
-        }
+        super::build::build_and_push(builds, daemon, context).await?;
+        super::build::provide_unbuilt_images(stack, builds, daemon, context).await?;
         let mut notes = self.notes;
         notes.extend(volume_notes::notes(stack, daemon).await?);
         let deployment = Deployment {
@@ -257,16 +242,12 @@ impl StackDeployment {
 }
 
 /// Converts the stack to the form in which the managers receive it.
-fn stack_spec(
-    deployment: &StackDeployment,
-    credentials: &DeployCredentials,
-    unpushed_images: &BTreeMap<String, LocalImage>,
-) -> v1::StackSpec {
+fn stack_spec(deployment: &StackDeployment, credentials: &DeployCredentials) -> v1::StackSpec {
     let stack = &deployment.stack;
     let services = stack
         .services
         .iter()
-        .map(|(key, service)| wire_service(deployment, key, service, credentials, unpushed_images));
+        .map(|(key, service)| wire_service(deployment, key, service, credentials));
     let networks = stack.networks.values().filter_map(|network| match network {
         StackNetwork::Own(spec) => Some((&**spec).into()),
         StackNetwork::External(_) => None,
@@ -280,6 +261,7 @@ fn stack_spec(
         services: services.collect(),
         networks: networks.collect(),
         files: stack.files.iter().map(wire_file).collect(),
+        takeover: None,
         prune: deployment.prunes,
         pause_on_failure: stack.pauses_on_failure,
         resolve_images: resolve_images.into(),
@@ -295,7 +277,6 @@ fn wire_service(
     key: &str,
     service: &StackService,
     credentials: &DeployCredentials,
-    unpushed_images: &BTreeMap<String, LocalImage>,
 ) -> v1::StackService {
     let stack = &deployment.stack;
     let recreate = deployment.part.recreation.get(key).copied();
@@ -315,12 +296,8 @@ fn wire_service(
             only_started.push(name.clone());
         }
     }
-    let built = match unpushed_images.get(&container.image) {
-        Some(image) => image.variants.iter().map(Into::into).collect(),
-        None => Vec::new(),
-    };
     v1::StackService {
-        built,
+        built: Vec::new(),
         spec: Some((&service.spec).into()),
         depends_on,
         only_started,

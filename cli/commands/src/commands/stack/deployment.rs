@@ -4,12 +4,15 @@
 //! Once the managers have accepted a deployment, they complete it without this client. An interrupted command therefore
 //! changes nothing about the outcome, and its error says where to find that outcome.
 
+mod clients;
 mod hook_output;
+pub(super) mod json;
 pub mod plan;
 mod progress;
 
 use std::collections::BTreeMap;
 
+use clap::ValueEnum;
 use futures_util::future::OptionFuture;
 use muster_proto::{
     rejection::RejectionReason,
@@ -18,7 +21,7 @@ use muster_proto::{
 use muster_types::stack::owner;
 
 use self::{hook_output::HookOutput, progress::StepProgress};
-use super::objects;
+use super::{objects, review::Review};
 use crate::{
     commands::service::wait_flags::{AcceptedChange, Change, WaitFlags},
     connect::{Daemon, retry},
@@ -28,11 +31,23 @@ use crate::{
     wait::follow::{ResumingStream, StreamEvent},
 };
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum PlanFormat {
+    /// lines for people
+    #[default]
+    Text,
+    /// an object with the changes, notes, warnings and obstacles
+    Json,
+}
+
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct DeploymentFlags {
     /// Show the plan, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Layout of the plan of --dry-run
+    #[arg(long, value_enum, default_value_t, value_name = "LAYOUT")]
+    pub format: PlanFormat,
     /// Return once the last service is accepted, instead of waiting until all of them run
     ///
     /// A service that others depend on is waited for in any case. So are all changed services before anything is
@@ -42,6 +57,17 @@ pub struct DeploymentFlags {
     /// Show only warnings and errors
     #[arg(short, long)]
     pub quiet: bool,
+}
+
+impl DeploymentFlags {
+    pub(super) fn check(self) -> Result<(), Error> {
+        if self.format == PlanFormat::Json && !self.dry_run {
+            return Err(Error::Usage(
+                "--format json prints the plan of a dry run; add --dry-run".to_owned(),
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// A request to deploy or roll back a stack, and how to report it.
@@ -55,8 +81,9 @@ pub(super) struct Deployment {
 
 impl Deployment {
     pub(super) async fn run(self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
+        self.flags.check()?;
         if self.flags.dry_run {
-            return self.print_plan_only(daemon, context).await;
+            return self.try_out(Review::default(), daemon, context).await;
         }
         let stack = &self.request.stack;
         let accepted = self.begin(daemon, context).await?;
@@ -103,9 +130,11 @@ impl Deployment {
         Ok(())
     }
 
-    /// Requests the plan of a dry run, and prints it to standard output.
-    async fn print_plan_only(
+    /// Requests the plan, and fails with all obstacles of the managers and of the review. A dry run first prints the
+    /// plan to standard output.
+    pub(super) async fn try_out(
         &self,
+        mut review: Review,
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
@@ -113,12 +142,30 @@ impl Deployment {
             let response = daemon.stacks().plan_stack(self.request.clone()).await;
             Ok(response?.into_inner())
         };
-        let plan = retry::when_overtaken(send).await?;
-        context.out.warn(&plan.warnings);
-        for line in plan::lines(&self.request, &plan, &self.notes)? {
-            context.out.line(line)?;
+        let is_json = self.flags.format == PlanFormat::Json;
+        let planned = match retry::when_overtaken(send).await {
+            // The error keeps its status, which may ask for consent.
+            Err(error) if !is_json && !review.has_obstacles() => return Err(error),
+            outcome => review.note(outcome),
+        };
+        if let Some(planned) = &planned {
+            review.warn(&planned.warnings, context.out);
         }
-        Ok(())
+        let stack = &self.request.stack;
+        if is_json {
+            let value = match &planned {
+                Some(planned) => json::with_plan(stack, planned, &self.notes, &review)?,
+                None => json::without_plan(stack, &review),
+            };
+            context.out.line(format_args!("{value:#}"))?;
+        } else if self.flags.dry_run
+            && let Some(planned) = &planned
+        {
+            for line in plan::lines(&self.request, planned, &self.notes)? {
+                context.out.line(line)?;
+            }
+        }
+        review.fail_on_obstacles()
     }
 
     /// Shows the progress of the revision, and fails if its deployment fails. Returns `false` if the deployment is

@@ -1,12 +1,18 @@
 //! Writes the notes about volumes that follow the plan of a deployment. They say which volumes of the stack are pinned,
 //! and to which nodes. If the managers report a problem with a volume, that problem takes the place of its note.
+//!
+//! A volume gets its note once, from the deployment that begins to use it. A problem is repeated while it lasts.
 
 use std::collections::BTreeSet;
 
 use muster_compose::{stack::Stack, volumes};
 use muster_proto::v1::{self, volume::State};
-use muster_types::mount::Mount;
+use muster_types::{
+    mount::{Mount, MountSource, plain_path},
+    stack::owner,
+};
 
+use super::objects;
 use crate::{connect::Daemon, error::Error};
 
 pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>, Error> {
@@ -22,18 +28,44 @@ pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>,
 
     // `muster up` has its own notes about the volumes for the project's paths, so only their problems are added here.
     let project_volumes = project_volumes(stack);
+    let deployed_volumes = deployed_volumes(stack, daemon).await?;
     let mut notes = Vec::new();
     for (name, is_pinned) in pinned {
         let volume = find_volume(name);
         let has_problem = volume.is_some_and(|volume| !volume.problem.is_empty());
-        if has_problem || !project_volumes.contains(name) {
+        let is_new = !project_volumes.contains(name) && !deployed_volumes.contains(name);
+        if has_problem || is_new {
             notes.push(named_volume_note(name, is_pinned, volume));
         }
     }
     for name in &on_hosts {
-        notes.push(host_path_note(name, find_volume(name), stack));
+        let volume = find_volume(name);
+        let has_problem = volume.is_some_and(|volume| {
+            !volume.problem.is_empty() && is_unused_or_used_by(volume, stack)
+        });
+        if has_problem || !deployed_volumes.contains(name) {
+            notes.push(host_path_note(name, volume, stack));
+        }
     }
     Ok(notes)
+}
+
+/// Returns the volumes and paths that the deployed services of the stack mount.
+async fn deployed_volumes(stack: &Stack, daemon: &Daemon) -> Result<BTreeSet<String>, Error> {
+    let mut names = BTreeSet::new();
+    for service in objects::services(daemon).await? {
+        if owner(&service.spec.labels) != Some(&stack.name) {
+            continue;
+        }
+        for mount in &service.spec.task.container.mounts {
+            match &mount.source {
+                MountSource::Volume { name, .. } => names.insert(name.clone()),
+                MountSource::Bind { path, .. } => names.insert(plain_path(path)),
+                MountSource::Tmpfs { .. } => continue,
+            };
+        }
+    }
+    Ok(names)
 }
 
 /// Returns the names of the volumes that `muster up` has put in place of the project's own paths.

@@ -124,7 +124,7 @@ pub fn verified(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
         Some(succeeded_at) => {
             let age = ago(Timestamp::from_millis(succeeded_at), now);
             let duration = Duration::from_secs(verification.duration_ms.div_ceil(1_000));
-            format!("{age}, in {}", show::duration(duration))
+            format!("{age}, took {}", show::duration(duration))
         }
         None => "never".to_owned(),
     };

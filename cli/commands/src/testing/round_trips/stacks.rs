@@ -115,7 +115,7 @@ fn files_are_checked_without_a_cluster() {
             compose.yml:3:3: advice: services.web: there is no health check, so connections go to a task as soon as it runs; add healthcheck, unless the image has one
             compose.yml:3:3: advice: services.web: there is no memory limit, so a task is killed at 1GiB, unless the cluster has another default; set deploy.resources.limits.memory
             compose.yml:3:3: advice: services.web.environment: everyone who can inspect the service can read PASSWORD; put the values into secrets, and let the application read their files
-            stderr: volume stack_data is pinned to the node of its first task
+            stderr: volume data is pinned to the node of its first task
             stderr: 3 pieces of advice
             exit code 0
         "#]],

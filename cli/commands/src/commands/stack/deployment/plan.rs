@@ -3,7 +3,7 @@
 //! Each object has a headline, followed by indented lines about its changed fields and its tasks. Notes come last. The
 //! managers have made all decisions, and this module only words them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::v1::{
     self, TaskEffect,
@@ -11,6 +11,7 @@ use muster_proto::v1::{
 };
 use muster_types::{project::SOURCE_LABEL, service::ServiceSpec, time::Timestamp};
 
+use super::clients;
 use crate::{
     error::Error,
     format::text::{listed, one_line},
@@ -39,6 +40,8 @@ pub fn lines(
             .or_default()
             .push(task);
     }
+
+    let awaited_jobs = awaited_by_changes(request, plan);
 
     let mut lines = Vec::new();
     if let Some(number) = plan.returns_to {
@@ -71,6 +74,16 @@ pub fn lines(
         } else {
             Vec::new()
         };
+        let is_rerun = change.operation() == Operation::Restart
+            && awaited_jobs.contains(change.name.as_str())
+            && decode_spec(change.after.as_ref())?.is_some_and(|spec| spec.mode.is_job());
+        if is_rerun {
+            let job = &change.name;
+            lines.push(format!(
+                "run    job {job} again, because a service that waits for it changes"
+            ));
+            continue;
+        }
         let runs_hook = preview.before_update.contains(&change.name);
         lines.extend(change_lines(change, &tasks, runs_hook, preview.is_partial)?);
     }
@@ -82,17 +95,61 @@ pub fn lines(
         }
     }
 
+    for note in notes(plan, client_notes) {
+        lines.push(format!("note: {note}"));
+    }
+    Ok(lines)
+}
+
+/// Returns the services whose completion a changed service waits for.
+fn awaited_by_changes<'a>(
+    request: &'a v1::DeployStackRequest,
+    plan: &v1::StackPlan,
+) -> BTreeSet<&'a str> {
+    let mut awaited = BTreeSet::new();
+    let Some(v1::deploy_stack_request::Target::Spec(stack)) = &request.target else {
+        return awaited;
+    };
+    let changed_services: BTreeSet<&str> = plan
+        .changes
+        .iter()
+        .filter(|change| change.kind() == Kind::Service)
+        .filter(|change| {
+            !matches!(
+                change.operation(),
+                Operation::Keep | Operation::KeepUnsettled
+            )
+        })
+        .map(|change| change.name.as_str())
+        .collect();
+    for service in &stack.services {
+        if let Some(spec) = &service.spec
+            && changed_services.contains(spec.name.as_str())
+        {
+            let dependencies = service.depends_on.iter();
+            let completed = dependencies.filter(|name| !service.only_started.contains(name));
+            awaited.extend(completed.map(String::as_str));
+        }
+    }
+    awaited
+}
+
+/// Returns the notes of the managers, followed by `client_notes`.
+pub(super) fn notes(plan: &v1::StackPlan, client_notes: &[String]) -> Vec<String> {
     let mut notes = Vec::new();
     notes.extend(skipped_jobs(&plan.skipped_jobs));
-    if preview.is_partial {
+    if plan
+        .tasks
+        .as_ref()
+        .is_some_and(|preview| preview.is_partial)
+    {
         notes.push(
             "the stack is too large to simulate completely, so more tasks may change".to_owned(),
         );
     }
-    for note in notes.iter().chain(&plan.notes).chain(client_notes) {
-        lines.push(format!("note: {note}"));
-    }
-    Ok(lines)
+    notes.extend_from_slice(&plan.notes);
+    notes.extend_from_slice(client_notes);
+    notes
 }
 
 /// Returns the headline and the indented details of one object.
@@ -129,6 +186,14 @@ fn change_lines(
         details.push("run before_update".to_owned());
     }
     details.extend(effects(tasks));
+    if let Some(before) = &before
+        && let Some(after) = &after
+    {
+        let replaced_tasks = tasks.iter().filter(|task| replaces_existing_task(task));
+        for effect in clients::effects(before, after, replaced_tasks.count()) {
+            details.push(format!("clients: {effect}"));
+        }
+    }
     for detail in details {
         lines.push(format!("{INDENT}{}", one_line(&detail)));
     }
@@ -187,7 +252,7 @@ pub(super) fn noun(kind: Kind) -> &'static str {
     }
 }
 
-fn decode_spec(wire: Option<&v1::ServiceSpec>) -> Result<Option<ServiceSpec>, Error> {
+pub(super) fn decode_spec(wire: Option<&v1::ServiceSpec>) -> Result<Option<ServiceSpec>, Error> {
     let spec = wire.cloned().map(ServiceSpec::try_from).transpose();
     spec.map_err(|error| unreadable("the spec of a service", error))
 }
@@ -236,7 +301,7 @@ fn headline(
     }
 }
 
-fn replaces_existing_task(task: &v1::TaskChange) -> bool {
+pub(super) fn replaces_existing_task(task: &v1::TaskChange) -> bool {
     match task.effect() {
         TaskEffect::Replace | TaskEffect::Move => true,
         TaskEffect::Wait => task.from.is_some(),
