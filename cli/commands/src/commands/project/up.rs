@@ -68,6 +68,9 @@ pub struct Args {
     /// Layout of the plan of --dry-run
     #[arg(long, value_enum, default_value_t, value_name = "LAYOUT")]
     pub format: PlanFormat,
+    /// Print the merged files with their variables replaced, like `docker compose config`, and contact no cluster
+    #[arg(long)]
+    pub print_config: bool,
     /// Build no images, and use those of the last build
     #[arg(long)]
     pub no_build: bool,
@@ -114,6 +117,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .load_selected(selection, context.environment, &mut findings)?;
     if !findings.has_errors() {
         args.selection.apply_scale(&mut project)?;
+    }
+    if args.print_config {
+        usable(&findings, context.out)?;
+        return context.out.bytes(project.yaml().as_bytes());
     }
     deploy(args, Purpose::Up, project, findings, context).await
 }
