@@ -109,7 +109,11 @@ fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         Action::BackUpFrozen | Action::BackUpStopped | Action::BackUpLive | Action::BackUpInput => {
             backup::run(job, control)
         }
-        Action::Restore | Action::Verify => parts(job)
+        Action::Restore
+        | Action::RestoreDumps
+        | Action::RestorePath
+        | Action::RestorePathInPlace
+        | Action::Verify => parts(job)
             .iter()
             .try_for_each(|part| restore::run(part, control)),
         Action::RestoreImages => images::restore(job, control),

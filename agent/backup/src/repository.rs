@@ -397,6 +397,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> v1::StoredBackup {
             .filter_map(|tag| volume_in_tag(tag))
             .collect(),
         moment: text(MOMENT),
+        operation_id: text("run"),
         origin: v1::stored_backup::Origin::Unspecified.into(),
     }
 }

@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use muster_files::{self as files, Destination, EntryChange, FileMetadata};
 use muster_proto::v1;
+use muster_types::parse::QuotedInput;
 use rustic_core::{
     DataId, RusticResult,
     repofile::{MasterKey, Node},
@@ -41,6 +42,8 @@ const REQUESTS_MAX: usize = 8;
 const BATCH_STEPS_MAX: usize = 100_000;
 /// Size of the blobs at which a batch is complete. Two batches are in memory at a time.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of entries that the error about a missing path lists.
+const ENTRIES_SHOWN_MAX: usize = 8;
 
 enum RestoreStep {
     /// Creates an entry, and opens it if it is a file.
@@ -71,6 +74,8 @@ struct StepWriter<'a> {
 struct Restorer<'a> {
     repository: &'a IndexedRepository,
     store: &'a Store,
+    /// The only entry to restore, with the directories above it. It is empty for the whole backup.
+    selected: &'a Path,
     writer: StepWriter<'a>,
     /// The batch before `steps`, which is not written yet.
     fetched: FetchedBatch,
@@ -104,7 +109,10 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             None
         };
         let snapshot = repository::find(&repository, &job.backup_id)?;
-        check_room(job, staging, size::stored(&snapshot)).map_err(record_io_error)?;
+        let is_whole = job.path.is_empty();
+        if is_whole {
+            check_room(job, staging, size::stored(&snapshot)).map_err(record_io_error)?;
+        }
         let repository = &repository.to_indexed()?;
         // A dump is restored as a file in the volume.
         let root_path = if repository::is_dump(&snapshot) {
@@ -114,7 +122,9 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         };
         let mut root = repository.node_from_snapshot_and_path(&snapshot, root_path)?;
         root.meta.mode.get_or_insert(0o755);
+        check_path(repository, &root, &job.path)?;
         let total_bytes = match size::stored(&snapshot) {
+            _ if !is_whole => 0,
             0 => size::bytes(&snapshot),
             stored_bytes => stored_bytes,
         };
@@ -122,6 +132,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let mut restorer = Restorer {
             repository,
             store,
+            selected: Path::new(&job.path),
             writer: StepWriter {
                 control,
                 destination,
@@ -140,6 +151,38 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         restorer.writer.write(restorer.fetched)?;
         restorer.writer.destination.sync().map_err(record_io_error)
     })
+}
+
+/// Fails if the backup has no entry at `path`. The message lists some entries of the last directory that it has.
+fn check_path(repository: &IndexedRepository, root: &Node, path: &str) -> RusticResult<()> {
+    let mut subtree = root.subtree;
+    let mut directory = PathBuf::from("/");
+    for name in Path::new(path) {
+        let children = match subtree {
+            Some(tree) => repository.get_tree(&tree)?.nodes,
+            None => Vec::new(),
+        };
+        let Some(child) = children.iter().find(|child| *child.name() == *name) else {
+            let names: Vec<String> = children
+                .iter()
+                .map(|child| child.name().to_string_lossy().into_owned())
+                .collect();
+            let content = if names.is_empty() {
+                "no entries".to_owned()
+            } else {
+                muster_types::show::listed(&names, ENTRIES_SHOWN_MAX)
+            };
+            return Err(record_error(crate::JobError::Other(format!(
+                "the backup has no {}, and its {} has {content}; write the path from the root of the \
+                 volume, or choose an older backup with --from",
+                QuotedInput(path),
+                directory.display()
+            ))));
+        };
+        subtree = child.subtree;
+        directory.push(name);
+    }
+    Ok(())
 }
 
 /// Takes a shared lock, and fails if another program's lock is in the way. Returns `None` if the lock cannot be
@@ -230,6 +273,9 @@ impl Restorer<'_> {
         };
         for child in children {
             let path = path.join(child.name());
+            if !path.starts_with(self.selected) && !self.selected.starts_with(&path) {
+                continue;
+            }
             if child.meta.links > 1 && !child.is_dir() {
                 match self
                     .first_names

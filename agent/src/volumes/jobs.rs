@@ -8,8 +8,10 @@
 //! the leader lists the job as abandoned.
 
 mod command;
+mod dumps;
 mod peer;
 mod pipefail;
+mod restored_path;
 mod run;
 mod verification;
 
@@ -149,6 +151,7 @@ impl JobHost {
         if job.action() == v1::volume_job::Action::Verify {
             drop(self.remove_scratch(&job.volumes).await);
         }
+        drop(self.remove_scratch(&dumps::scratch_names(&job)).await);
     }
 
     /// Removes the directories that `paths` selects beside each volume. If nothing else is left of a volume, it was

@@ -10,11 +10,15 @@ mod backup_status;
 mod former;
 mod labels;
 mod listing;
+mod moments;
 mod operations;
 mod removal;
 mod replacement;
 mod restore;
+mod restore_spec;
 mod settings;
+mod stack_backups;
+mod stack_restore;
 mod store_keys;
 pub(super) mod stores;
 mod verification;
@@ -201,7 +205,50 @@ impl volumes_server::Volumes for VolumesApi {
         request: Request<v1::RestoreVolumeRequest>,
     ) -> RpcResult<v1::VolumeOperation> {
         self.handle.up_to_date().await?;
-        self.begin_restore(self.handle.context(&request)?, request.into_inner())
+        self.begin_restore(self.handle.context(&request)?, request.into_inner(), None)
+            .await
+            .map(Response::new)
+    }
+
+    async fn restore_volume_path(
+        &self,
+        request: Request<v1::RestoreVolumePathRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.handle.up_to_date().await?;
+        let context = self.handle.context(&request)?;
+        let v1::RestoreVolumePathRequest { restore, path } = request.into_inner();
+        let path = restore_spec::relative_path(&path)?;
+        self.begin_restore(context, restore.unwrap_or_default(), Some(path))
+            .await
+            .map(Response::new)
+    }
+
+    async fn back_up_volumes(
+        &self,
+        request: Request<v1::BackUpVolumesRequest>,
+    ) -> RpcResult<v1::BackUpVolumesResponse> {
+        self.handle.up_to_date().await?;
+        self.begin_backups(self.handle.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_stack_backups(
+        &self,
+        request: Request<v1::ListStackBackupsRequest>,
+    ) -> RpcResult<v1::ListStackBackupsResponse> {
+        self.handle.up_to_date().await?;
+        self.stack_backups(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn restore_stack(
+        &self,
+        request: Request<v1::RestoreStackRequest>,
+    ) -> RpcResult<v1::RestoreStackResponse> {
+        self.handle.up_to_date().await?;
+        self.begin_stack_restore(self.handle.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }

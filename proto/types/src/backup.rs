@@ -19,7 +19,7 @@ use crate::{
 
 /// Start of the labels `muster.backup.VOLUME.KEY`.
 pub const LABEL_PREFIX: &str = "muster.backup.";
-pub const LABEL_KEYS: [&str; 8] = [
+pub const LABEL_KEYS: [&str; 9] = [
     "store",
     "schedule",
     "time_zone",
@@ -28,6 +28,7 @@ pub const LABEL_KEYS: [&str; 8] = [
     "keep",
     "verify_schedule",
     "verify_command",
+    "restore_command",
 ];
 
 /// The schedule with which a volume declines the default backups.
@@ -111,6 +112,9 @@ pub struct BackupPolicy {
     /// It is empty in the policy of an operation.
     #[serde(default, skip_serializing_if = "VerificationPolicy::is_empty")]
     pub verification: VerificationPolicy,
+    /// Loads a dump from its standard input. It is empty in the policy of an operation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restore_command: Vec<String>,
     /// The schedule is [`NO_SCHEDULE`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub declines_default: bool,
@@ -161,7 +165,28 @@ pub fn decline_default(labels: &BTreeMap<String, String>) -> bool {
     })
 }
 
+/// Returns whether the labels have a `restore_command` for some volume.
+#[must_use]
+pub fn have_restore_command(labels: &BTreeMap<String, String>) -> bool {
+    labels
+        .keys()
+        .any(|key| key.starts_with(LABEL_PREFIX) && key.ends_with(".restore_command"))
+}
+
 impl BackupPolicy {
+    /// Parses the command that loads a dump.
+    pub fn parse_restore_command(command: &str) -> Result<Vec<String>, String> {
+        arguments(command).ok_or_else(|| {
+            "the restore command is empty; write one that reads the dump from its standard input".to_owned()
+        })
+    }
+
+    /// Returns whether the backups are dumps that no command loads.
+    #[must_use]
+    pub fn lacks_restore_command(&self) -> bool {
+        matches!(self.method, BackupMethod::Command(_)) && self.restore_command.is_empty()
+    }
+
     /// Returns `None` if the labels have no setting for the volume.
     pub fn from_labels(
         labels: &BTreeMap<String, String>,
@@ -176,7 +201,7 @@ impl BackupPolicy {
 
     /// Returns the policy with some values changed. `changes` is in the order of [`LABEL_KEYS`]. `None` keeps a value,
     /// and an empty string resets it to its default.
-    pub fn changed(&self, changes: [Option<&str>; 8]) -> Result<Self, String> {
+    pub fn changed(&self, changes: [Option<&str>; 9]) -> Result<Self, String> {
         let [
             store,
             cron,
@@ -186,6 +211,7 @@ impl BackupPolicy {
             keep,
             verify_cron,
             verify_command,
+            restore_command,
         ] = changes;
         let backup_schedule = self.schedule.as_ref();
         let verify_schedule = self.verification.schedule.as_ref();
@@ -214,6 +240,7 @@ impl BackupPolicy {
             changed_value(keep, None),
             verify_cron,
             changed_value(verify_command, None),
+            changed_value(restore_command, None),
         ])?;
         // The remaining values are not stored as strings, so those that stay are copied.
         let has_command = matches!(self.method, BackupMethod::Command(_));
@@ -229,11 +256,14 @@ impl BackupPolicy {
                 .command
                 .clone_from(&self.verification.command);
         }
+        if restore_command.is_none() {
+            policy.restore_command.clone_from(&self.restore_command);
+        }
         Ok(policy)
     }
 
     /// Parses the values of [`LABEL_KEYS`], in that order.
-    fn parse(values: [Option<&str>; 8]) -> Result<Self, String> {
+    fn parse(values: [Option<&str>; 9]) -> Result<Self, String> {
         let [
             store,
             cron,
@@ -243,6 +273,7 @@ impl BackupPolicy {
             keep,
             verify_cron,
             verify_command,
+            restore_command,
         ] = values;
         let declines_default = cron == Some(NO_SCHEDULE);
         let cron = cron.filter(|_| !declines_default);
@@ -274,6 +305,10 @@ impl BackupPolicy {
             is_default: false,
             schedule: schedule(cron)?,
             verification,
+            restore_command: restore_command
+                .map(Self::parse_restore_command)
+                .transpose()?
+                .unwrap_or_default(),
             method: BackupMethod::parse(method, command)?,
             keep: keep
                 .map(Retention::parse)
@@ -461,6 +496,7 @@ mod tests {
             ("method", "command"),
             ("method", "zfs"),
             ("command", "[]"),
+            ("restore_command", " "),
             ("keep", "daily=0"),
             ("keep", "7"),
             ("time_zone", "UTC"),
@@ -504,6 +540,16 @@ mod tests {
             ("method=stop", ("command", ""), "method=stop"),
             ("method=stop", ("command", "dump"), "command=dump"),
             ("keep=last=2", ("keep", ""), ""),
+            (
+                "restore_command=load",
+                ("command", "dump"),
+                "command=dump restore_command=load",
+            ),
+            (
+                "command=dump restore_command=load",
+                ("restore_command", ""),
+                "command=dump",
+            ),
             ("", ("time_zone", "UTC"), "time_zone=UTC"),
         ] {
             let changes = LABEL_KEYS.map(|key| (key == change.0).then_some(change.1));

@@ -173,7 +173,7 @@ fn a_dump_that_fails_before_a_pipe_displaces_nothing() {
         "{said}"
     );
     assert_eq!(lab.muster("volume backups --quiet db"), good);
-    fails(&lab, "volume restore db", "output of a command");
+    fails(&lab, "volume restore db", "has no restore_command");
 }
 
 /// Passes connections on to the store, except for the next `busy` ones. Counts the requests for packs.

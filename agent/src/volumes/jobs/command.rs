@@ -1,4 +1,4 @@
-//! Runs a user's command in a task, either to dump a volume for a backup or to verify a restored copy.
+//! Runs a user's command in a task, to dump a volume for a backup, to load a dump, or to verify a restored copy.
 //!
 //! [`feed`] passes the output of a dump to the volume process, and [`check`] runs the command of a verification. A dump
 //! succeeds only if the command exits with code 0 and has written something, and if no output can have been lost.
@@ -6,12 +6,13 @@
 //! An engine may drop the unread output a short time after the command has exited. So [`feed`] reads the remaining
 //! output into memory once it notices the exit, and fails if the daemon has stalled for too long around that moment.
 
-use std::{fmt, pin::Pin, time::Duration};
+use std::{fmt, io, path::Path, pin::Pin, time::Duration};
 
 use bytes::BytesMut;
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::{
-    io::{AsyncWrite, AsyncWriteExt},
+    fs::File,
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::UnixStream,
     time::{Instant, MissedTickBehavior, interval},
 };
@@ -23,6 +24,10 @@ use crate::executor::{
 
 /// Maximum number of bytes from the end of the command's messages that an error shows.
 const MESSAGES_BYTES_MAX: usize = 400;
+/// Maximum number of bytes from the end of the output that a successful verification shows.
+const OUTPUT_BYTES_MAX: usize = 4_096;
+/// Size of one read from a dump.
+const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum output that is kept in memory after the exit. The buffers of the engines have a few MiB.
 const TAIL_BYTES_MAX: usize = 32 << 20;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -102,13 +107,14 @@ impl LastMessages {
     fn push(&mut self, bytes: &[u8]) {
         self.0.extend(bytes);
         self.0
-            .drain(..self.0.len().saturating_sub(MESSAGES_BYTES_MAX));
+            .drain(..self.0.len().saturating_sub(OUTPUT_BYTES_MAX));
     }
 }
 
 impl fmt::Display for LastMessages {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match String::from_utf8_lossy(&self.0).trim() {
+        let start = self.0.len().saturating_sub(MESSAGES_BYTES_MAX);
+        match String::from_utf8_lossy(&self.0[start..]).trim() {
             "" => Ok(()),
             text => write!(out, " ({text})"),
         }
@@ -130,9 +136,11 @@ async fn start(
     executor: &dyn Executor,
     container: &ContainerId,
     argv: &[String],
+    takes_input: bool,
 ) -> Result<StartedCommand, String> {
     let spec = CommandSpec {
         argv: super::pipefail::enable(argv)?,
+        takes_input,
         ..CommandSpec::default()
     };
     match executor
@@ -153,30 +161,86 @@ async fn start(
     }
 }
 
-/// Runs the command of a verification.
-pub(super) async fn check(
-    executor: &dyn Executor,
-    container: &ContainerId,
-    argv: &[String],
-) -> Result<(), String> {
-    let StartedCommand {
-        mut output,
-        process,
-        input: _input,
-    } = start(executor, container, argv).await?;
+/// Reads all output of a command, and returns its exit code with the end of that output.
+async fn wait_for_exit(
+    mut output: BoxStream<'static, Result<CommandOutput, ExecutorError>>,
+    process: Box<dyn CommandProcess>,
+) -> Result<(i32, LastMessages), String> {
     let mut messages = LastMessages::default();
     while let Some(part) = output.next().await {
         let (CommandOutput::Stdout(bytes) | CommandOutput::Stderr(bytes)) =
             part.map_err(engine_error)?;
         messages.push(&bytes);
     }
-    match process.exit_code().await.map_err(engine_error)? {
-        0 => Ok(()),
-        code => Err(format!(
+    let code = process.exit_code().await.map_err(engine_error)?;
+    Ok((code, messages))
+}
+
+/// Runs the command of a verification, and returns the end of its output.
+pub(super) async fn check(
+    executor: &dyn Executor,
+    container: &ContainerId,
+    argv: &[String],
+) -> Result<String, String> {
+    let StartedCommand {
+        output,
+        process,
+        input: _input,
+    } = start(executor, container, argv, false).await?;
+    match wait_for_exit(output, process).await? {
+        (0, messages) => Ok(String::from_utf8_lossy(&messages.0).into_owned()),
+        (code, messages) => Err(format!(
             "the command exited with code {code}{messages}; look at the data in a copy, which \
              `muster volume restore --as` makes"
         )),
     }
+}
+
+/// Runs the command that loads a dump, with the file `dump` as its standard input.
+pub(super) async fn load(
+    executor: &dyn Executor,
+    container: &ContainerId,
+    argv: &[String],
+    dump: &Path,
+) -> Result<(), String> {
+    let unreadable =
+        |error: io::Error| format!("the dump cannot be read ({error}); check the node's disk");
+    let file = File::open(dump).await.map_err(unreadable)?;
+    let StartedCommand {
+        output,
+        process,
+        input,
+    } = start(executor, container, argv, true).await?;
+    let mut exit = std::pin::pin!(wait_for_exit(output, process));
+    let (code, messages) = tokio::select! {
+        exited = &mut exit => exited?,
+        sent = send(file, input) => {
+            sent.map_err(unreadable)?;
+            exit.await?
+        }
+    };
+    if code == 0 {
+        return Ok(());
+    }
+    Err(format!(
+        "the restore command exited with code {code}{messages}; correct the command, or give the \
+         service a health check if its server was not ready"
+    ))
+}
+
+/// Writes a file to the input of a command, and closes that input. Fails only if the file cannot be read. If the
+/// command stops reading, its exit code decides.
+async fn send(mut file: File, mut input: Pin<Box<dyn AsyncWrite + Send>>) -> io::Result<()> {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    loop {
+        let count = file.read(&mut chunk).await?;
+        if count == 0 || input.write_all(&chunk[..count]).await.is_err() {
+            break;
+        }
+    }
+    let _ = input.flush().await;
+    let _ = input.shutdown().await;
+    Ok(())
 }
 
 /// Runs the command of a dump, and writes its standard output to `data`. Succeeds once the command has succeeded and
@@ -195,7 +259,7 @@ pub(super) async fn feed(
         mut output,
         process,
         input: _input,
-    } = start(executor, &container, argv).await?;
+    } = start(executor, &container, argv, false).await?;
     // The daemon can also stall before it reads for the first time.
     let at_risk_since = process.drops_output_since();
     let mut running = StopOnDrop(Some(process));

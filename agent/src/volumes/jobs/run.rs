@@ -22,7 +22,7 @@ use muster_types::{
 };
 use tokio::sync::watch;
 
-use super::{JobHost, command, peer};
+use super::{JobHost, command, peer, restored_path};
 use crate::{
     dial::Stream,
     executor::{ContainerId, volumes::VolumeStore},
@@ -111,10 +111,15 @@ impl Job {
                     .map(|()| with_state(State::Done));
             }
             Action::Send | Action::BackUpStopped | Action::Verify => Some(Step::Copy),
+            Action::RestoreDumps if spec.step() != Step::Stop => Some(Step::Copy),
             // These can begin again at any step.
-            Action::BackUpFrozen | Action::BackUpLive | Action::BackUpInput | Action::Restore => {
-                None
-            }
+            Action::BackUpFrozen
+            | Action::BackUpLive
+            | Action::BackUpInput
+            | Action::Restore
+            | Action::RestoreDumps
+            | Action::RestorePath
+            | Action::RestorePathInPlace => None,
             Action::Unspecified
             | Action::Prepare
             | Action::List
@@ -136,20 +141,29 @@ impl Job {
                 "containers are simulated and have no data; choose another node".to_owned(),
             );
         };
-        let writes = matches!(action, Action::Receive | Action::Restore | Action::Verify);
+        let replaces_data = matches!(
+            action,
+            Action::Receive | Action::Restore | Action::RestoreDumps | Action::RestorePath
+        );
+        let writes = replaces_data || matches!(action, Action::Verify | Action::RestorePathInPlace);
         // Stopping or freezing the tasks does not affect other writers.
-        if !matches!(action, Action::BackUpLive | Action::BackUpInput) {
+        if !matches!(
+            action,
+            Action::BackUpLive | Action::BackUpInput | Action::RestorePathInPlace
+        ) {
             check_writers(&self.host.volumes, &spec).await?;
         }
         let directories = self.prepare(store, &mut spec, writes).await?;
         // An earlier run of this job may already have completed the copy.
-        if writes
-            && action != Action::Verify
+        if replaces_data
             && directories
                 .iter()
                 .all(|directory| directory.upload(self.id).is_dir())
         {
             return Ok(with_state(State::Done));
+        }
+        if action == Action::RestoreDumps && spec.step() == Step::Stop {
+            return Err("the loaded data is gone; try again".to_owned());
         }
         if action == Action::Receive {
             let connection = self.host.volumes.expected.expect(self.id, &spec.peer_id);
@@ -159,12 +173,24 @@ impl Job {
             self.connection = Some(peer::connect(&*self.host.dial, self.id, &spec).await?);
         }
         let final_status = self.supervise(&spec, &directories).await?;
-        if matches!(action, Action::Send | Action::Receive | Action::Restore)
-            && final_status.state() == State::Done
-        {
+        if final_status.state() != State::Done {
+            return Ok(final_status);
+        }
+        if action == Action::RestorePathInPlace {
+            return Ok(v1::VolumeJobStatus {
+                file_paths: restored_path::put_in_place(&spec, self.attempt).await?,
+                ..final_status
+            });
+        }
+        if action == Action::RestoreDumps {
+            self.host
+                .load_dumps(store, &spec, &mut self.orders, &self.status)
+                .await?;
+        }
+        if replaces_data || action == Action::Send {
             check_writers(&self.host.volumes, &spec).await?;
         }
-        if writes && final_status.state() == State::Done {
+        if writes {
             complete_copies(
                 &self.host.volumes,
                 &spec.volumes,
@@ -446,7 +472,7 @@ fn check_bind_sources(
 }
 
 /// Runs blocking work on files, and adds the next step to its error.
-async fn on_disk(
+pub(super) async fn on_disk(
     work: impl FnOnce() -> std::io::Result<()> + Send + 'static,
 ) -> Result<(), String> {
     blocking(work)

@@ -21,7 +21,7 @@ use tokio::{
 use super::{JobHost, VolumeJobs, command::check};
 
 /// Time for which the task has to run. Without a health check, only that shows a failed start.
-const STABLE_AFTER: Duration = Duration::from_secs(3);
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// Maximum wait until the task's container is gone, and the interval between two attempts.
 const REMOVAL_MAX: Duration = Duration::from_mins(10);
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -98,7 +98,8 @@ impl JobHost {
             let mut tasks = order.task_ids.iter();
             let container = tasks.find_map(|task| self.volumes.containers.get(task.parse().ok()?));
             let container = container.ok_or("its task has stopped; try again")?;
-            check(&*self.volumes.executor, &container, &order.command).await?;
+            let output = check(&*self.volumes.executor, &container, &order.command).await?;
+            status.send_modify(|status| status.command_output = output);
         }
         status.send_modify(|status| status.set_state(State::Copied));
         wait_for_step(orders, Step::Clean).await?;
@@ -126,7 +127,7 @@ impl JobHost {
 }
 
 /// Waits until the leader orders this step, and returns that order.
-async fn wait_for_step(
+pub(super) async fn wait_for_step(
     orders: &mut watch::Receiver<v1::VolumeJob>,
     step: Step,
 ) -> Result<v1::VolumeJob, String> {

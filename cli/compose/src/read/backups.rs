@@ -29,7 +29,7 @@ pub(super) struct VolumeBackup {
     labels: BTreeMap<String, String>,
     /// The key of the service in which a command runs, if the file names one.
     service: Option<String>,
-    /// The settings have a command that dumps the data, or that verifies a backup.
+    /// The settings have a command that dumps the data, loads a dump, or verifies a backup.
     has_command: bool,
 }
 
@@ -72,21 +72,26 @@ pub(super) fn read(
         return None;
     }
     let service = fields.text("service", findings).map(str::to_owned);
+    let has_dump_command = ["command", "restore_command"]
+        .into_iter()
+        .any(|key| labels.contains_key(&backup::label(volume, key)));
     Some(VolumeBackup {
         volume: volume.to_owned(),
         at,
         path,
-        has_command: verify.is_some() || labels.contains_key(&backup::label(volume, "command")),
+        has_command: verify.is_some() || has_dump_command,
         labels,
         service,
     })
 }
 
-/// Returns the value of a key as the string for its label. `command` can also be a list, and `keep` a mapping.
+/// Returns the value of a key as the string for its label. A command can also be a list, and `keep` a mapping.
 fn label_value(fields: &FieldReader<'_>, key: &str, findings: &mut Findings) -> Option<String> {
     let is_structured = fields.get(key).is_some_and(|node| node.as_text().is_none());
     match key {
-        "command" if is_structured => Some(BackupMethod::command_of(&fields.words(key, findings))),
+        "command" | "restore_command" if is_structured => {
+            Some(BackupMethod::command_of(&fields.words(key, findings)))
+        }
         "keep" if is_structured => {
             let periods = fields.below(key, keys::BACKUP_KEEP, findings)?;
             Some(read_retention(&periods, findings).to_string())

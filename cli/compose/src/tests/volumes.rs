@@ -152,6 +152,18 @@ volumes: {db: {x-muster: {backup: {store: s, verify: {schedule: '@weekly', comma
 }
 
 #[test]
+fn a_restore_command_becomes_a_label() {
+    let file = "services: {db: {image: a, volumes: ['db:/v']}}
+volumes: {db: {x-muster: {backup: {store: s, command: dump, restore_command: [load, all]}}}}";
+    let (stack, findings) = FakeInputs::of(file).stack();
+    assert_eq!(shown(&findings), "");
+    assert_eq!(
+        stack.services["db"].spec.labels["muster.backup.shop_db.restore_command"],
+        r#"["load","all"]"#
+    );
+}
+
+#[test]
 fn settings_at_the_wrong_level_are_a_warning() {
     let file = "services: {db: {image: 'app:1', volumes: [{type: bind, source: /a, target: /a, \
                 bind: {x-muster: {scope: node}}}]}}";

@@ -287,7 +287,7 @@ fn backup_row<'a>(
         Cell::text("")
     };
     let action = if backup.is_dump {
-        Cell::Message("a dump needs `volume restore --as`".into())
+        Cell::Message("load a dump with `volume restore --from`".into())
     } else {
         Cell::Custom(0, restore_button(view, volume_name, &backup.id))
     };

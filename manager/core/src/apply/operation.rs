@@ -27,7 +27,7 @@ use crate::{
         LeftCopy, OperationFailure, OperationKind, OperationSpec, OperationStep, State, StepOutput,
         VolumeDrain, VolumeOperation,
     },
-    volumes::operations::{moves, returns, verification},
+    volumes::operations::{dumps, moves, returns, verification},
 };
 
 /// Number of finished operations that clients and nodes can still look up.
@@ -248,6 +248,10 @@ fn advance(
         ]
         .concat(),
         killed_tasks: [operation.output.killed_tasks, output.killed_tasks.clone()].concat(),
+        command_output: output
+            .command_output
+            .clone()
+            .or(operation.output.command_output),
         ..output.clone()
     };
     let Some(next) = operation
@@ -261,26 +265,25 @@ fn advance(
         finish(state, stamp.at, operation, None, touched);
         return Ok(());
     };
-    if *next == OperationStep::Start {
-        let created = match verification::run_spec(state, &operation) {
-            Some(spec) => service::create(state, stamp, operation.run_id(), &spec, touched)
-                .map_err(|rejection| OperationFailure::Job(rejection.to_string())),
-            None => Err(OperationFailure::Changed),
-        };
-        if let Err(failure) = created {
-            finish(state, stamp.at, operation, Some(failure), touched);
-            return Ok(());
-        }
+    if *next == OperationStep::Start
+        && let Err(failure) = create_runs(state, stamp, &operation, touched)
+    {
+        finish(state, stamp.at, operation, Some(failure), touched);
+        return Ok(());
     }
     if *next == OperationStep::Clean {
-        drop(service::remove(state, stamp, operation.run_id(), touched));
+        for run in operation.run_ids() {
+            drop(service::remove(state, stamp, run, touched));
+        }
     }
     operation.step = *next;
     operation.step_at = stamp.at;
     operation.deadline = stamp.at + next.timeout();
     operation.done_bytes = 0;
     operation.total_bytes = 0;
-    if *next == OperationStep::FinalCopy && operation.output.is_direct {
+    let uploads_directly = *next == OperationStep::FinalCopy && operation.output.is_direct;
+    let loads_dumps = *next == OperationStep::Check && operation.spec.is_restore();
+    if uploads_directly || loads_dumps {
         operation.deadline = stamp.at + OperationStep::Upload.timeout();
     }
     if *next == OperationStep::Stop {
@@ -297,6 +300,26 @@ fn advance(
         touched.every_service(state.services.keys().copied());
     }
     *active_mut(state, id)? = operation;
+    Ok(())
+}
+
+/// Creates the single run of a verification, or those that load the dumps of a restore.
+fn create_runs(
+    state: &mut State,
+    stamp: EntryStamp,
+    operation: &VolumeOperation,
+    touched: &mut TouchedObjects,
+) -> Result<(), OperationFailure> {
+    for (index, run) in operation.run_ids().into_iter().enumerate() {
+        let spec = if operation.spec.is_verification() {
+            verification::run_spec(state, operation, run)
+        } else {
+            dumps::run_spec(state, &operation.spec, index, run)
+        };
+        let spec = spec.ok_or(OperationFailure::Changed)?;
+        service::create(state, stamp, run, &spec, touched)
+            .map_err(|rejection| OperationFailure::Job(rejection.to_string()))?;
+    }
     Ok(())
 }
 

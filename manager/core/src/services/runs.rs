@@ -130,7 +130,7 @@ fn is_obsolete(state: &State, run: &Service, of: ServiceId, kind: RunKind) -> bo
         }
         RunKind::Verification => {
             let mut active = state.operations().active.iter();
-            active.all(|row| row.run_id() != run.id)
+            active.all(|row| !row.run_ids().contains(&run.id))
         }
     })
 }

@@ -52,6 +52,9 @@ pub enum OperationKind {
         key: SealedContent,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         others: Vec<RepositoryAccess>,
+        /// `None` if the restore only replaces volumes with the files of their backups.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        options: Option<Box<RestoreOptions>>,
     },
     Verification {
         node: NodeId,
@@ -61,6 +64,32 @@ pub enum OperationKind {
         /// Its result counts for the first volume. The others are restored because that one may need them.
         run: Option<DueRun>,
     },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RestoreOptions {
+    /// Like `of`, for each further volume. Empty if each of those gets its own backup.
+    pub others_of: Vec<String>,
+    pub loads: Vec<DumpLoad>,
+    pub path: Option<RestoredPath>,
+}
+
+/// A dump that a restore passes to a command, in a single run of a service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DumpLoad {
+    /// The volume that gets the loaded data.
+    pub volume: String,
+    pub service: ServiceId,
+    pub command: Vec<String>,
+}
+
+/// The only file or directory that a restore reads.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RestoredPath {
+    /// Relative to the root of the volume.
+    pub path: String,
+    /// It goes into the present data. The volume keeps its generation, and its tasks keep running.
+    pub is_in_place: bool,
 }
 
 /// What a backup has for each of its volumes.
@@ -148,6 +177,7 @@ pub struct StepOutput {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub killed_tasks: Vec<String>,
     /// For each volume of a verification that is a single file, where its node has restored it. Empty for the others.
+    /// For a path that is restored in place, the new name of what was there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_paths: Vec<String>,
     /// For each volume of a backup, its size before a rotation of the keys, or zero.
@@ -156,6 +186,9 @@ pub struct StepOutput {
     /// Like `key` and `backup`, for each further volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<RepositoryAccess>,
+    /// The end of the output of a verification's command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command_output: Option<Box<str>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -183,7 +216,9 @@ impl OperationSpec {
         use OperationStep::{Check, Clean, Copy, FinalCopy, Prepare, Start, Stop, Upload};
         match &self.kind {
             OperationKind::Move { .. } => &[Prepare, Copy, Stop, FinalCopy],
-            OperationKind::Restore { .. } => &[Copy, Stop],
+            OperationKind::Restore { .. } if self.restores_path_in_place() => &[Copy],
+            OperationKind::Restore { .. } if self.loads().is_empty() => &[Copy, Stop],
+            OperationKind::Restore { .. } => &[Copy, Start, Check, Clean, Upload, Stop],
             OperationKind::Verification { .. } => &[Prepare, Copy, Start, Check, Clean],
             OperationKind::Backup { .. } if self.volumes.is_empty() => &[Upload],
             OperationKind::Backup { policy, .. } => match policy.method {
@@ -197,6 +232,9 @@ impl OperationSpec {
     /// Returns the node that gets the next generation.
     #[must_use]
     pub fn target(&self) -> Option<NodeId> {
+        if self.restores_path_in_place() {
+            return None;
+        }
         match self.kind {
             OperationKind::Move { to, .. } | OperationKind::Restore { to, .. } => Some(to),
             OperationKind::Backup { .. } | OperationKind::Verification { .. } => None,
@@ -207,11 +245,52 @@ impl OperationSpec {
     #[must_use]
     pub fn writer(&self) -> Option<NodeId> {
         match self.kind {
-            OperationKind::Verification { node, .. } => Some(node),
+            OperationKind::Verification { node, .. }
+            | OperationKind::Move { to: node, .. }
+            | OperationKind::Restore { to: node, .. } => Some(node),
+            OperationKind::Backup { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn restore_options(&self) -> Option<&RestoreOptions> {
+        match &self.kind {
+            OperationKind::Restore { options, .. } => options.as_deref(),
             OperationKind::Move { .. }
             | OperationKind::Backup { .. }
-            | OperationKind::Restore { .. } => self.target(),
+            | OperationKind::Verification { .. } => None,
         }
+    }
+
+    #[must_use]
+    pub fn loads(&self) -> &[DumpLoad] {
+        self.restore_options()
+            .map(|options| options.loads.as_slice())
+            .unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn restored_path(&self) -> Option<&RestoredPath> {
+        self.restore_options()?.path.as_ref()
+    }
+
+    #[must_use]
+    pub fn restores_path_in_place(&self) -> bool {
+        self.restored_path().is_some_and(|path| path.is_in_place)
+    }
+
+    /// Returns the volume whose repository the operation uses for `volumes[index]`.
+    #[must_use]
+    pub fn repository_of(&self, index: usize) -> Option<&String> {
+        let OperationKind::Restore { of, .. } = &self.kind else {
+            return self.volumes.get(index);
+        };
+        let Some(further) = index.checked_sub(1) else {
+            return Some(of);
+        };
+        self.restore_options()
+            .and_then(|options| options.others_of.get(further))
+            .or(self.volumes.get(index))
     }
 
     /// Returns whether the files come from a store.
@@ -342,10 +421,18 @@ impl VolumeOperation {
             && (self.spec.volumes.is_empty() || self.step == OperationStep::Prepare)
     }
 
-    /// Returns the id of the single run of a verification.
+    /// Returns the ids of the operation's single runs. A verification has one, and a restore one for each dump.
     #[must_use]
-    pub fn run_id(&self) -> ServiceId {
-        ServiceId::from_bits(self.spec.id.bits())
+    pub fn run_ids(&self) -> Vec<ServiceId> {
+        let count = if self.spec.is_verification() {
+            1
+        } else {
+            self.spec.loads().len()
+        };
+        (0_u128..)
+            .take(count)
+            .map(|index| ServiceId::from_bits(self.spec.id.bits() ^ index))
+            .collect()
     }
 }
 

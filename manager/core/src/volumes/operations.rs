@@ -7,6 +7,8 @@
 //! | move | `Prepare` the target, `Copy`, `Stop`, `FinalCopy` |
 //! | backup | `Prepare` the repository, `Copy`, `Stop` and `FinalCopy` as its method needs them, `Upload` |
 //! | restore | `Copy`, `Stop` |
+//! | restore of [dumps] | `Copy`, `Start`, `Check`, `Clean`, `Upload`, `Stop` |
+//! | restore of a path in place | `Copy` |
 //! | [verification] | `Prepare` chooses the backup, `Copy`, `Start`, `Check`, `Clean` |
 //!
 //! Invariants:
@@ -20,6 +22,7 @@
 pub mod backups;
 pub mod default_backups;
 pub mod driver;
+pub mod dumps;
 pub mod groups;
 pub mod moves;
 pub mod origins;

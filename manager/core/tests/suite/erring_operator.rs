@@ -529,6 +529,7 @@ impl Operator {
             of: name.to_owned(),
             backup: StoredBackup::default(),
             key: SealedContent::new(Vec::new()),
+            options: None,
         };
         let id = self.begin(vec![name.to_owned()], kind);
         self.site.uploads.insert(

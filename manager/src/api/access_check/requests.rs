@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use muster_core::{
     state::{BackupSubject, CommandOutcome},
-    volumes::operations::backups,
+    volumes::operations::{backups, groups},
 };
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
@@ -158,6 +158,10 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::DeleteVolume => with!(|it: DeleteVolumeRequest| check.volume(&it.name)),
         Rpc::ListBackups => with!(|it: ListBackupsRequest| check.volume(&it.name)),
         Rpc::BackUpVolume => with!(|it: BackUpVolumeRequest| backup(check, it)),
+        Rpc::BackUpVolumes => with!(|it: BackUpVolumesRequest| several_backups(check, it)),
+        Rpc::ListStackBackups => {
+            with!(|it: ListStackBackupsRequest| volumes_of_stack(check, &it.stack))
+        }
         Rpc::GetVolumeOperation => with!(|it: GetVolumeOperationRequest| {
             let row = it
                 .id
@@ -245,6 +249,19 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         }
         Rpc::MoveVolume => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
         Rpc::RestoreVolume => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
+        Rpc::RestoreVolumePath => with!(|it: RestoreVolumePathRequest| {
+            check.volume(
+                it.restore
+                    .as_ref()
+                    .map_or("", |restore| restore.name.as_str()),
+            )
+        }),
+        // Only an admin restores, whose rights cover the source too.
+        Rpc::RestoreStack => with!(|it: RestoreStackRequest| {
+            check
+                .read_only_if(it.is_dry_run)
+                .and_then(|()| check.stack(&it.stack))
+        }),
         Rpc::VerifyVolume => with!(|it: VerifyVolumeRequest| verification(check, it)),
         Rpc::CancelVolumeOperation => {
             with!(|it: CancelVolumeOperationRequest| check.volume(&it.name))
@@ -374,6 +391,49 @@ fn verification(check: &mut RequestCheck<'_>, request: &v1::VerifyVolumeRequest)
         )?;
     }
     Ok(())
+}
+
+/// Checks a stack and its volumes, some of which may have no owner.
+fn volumes_of_stack(check: &mut RequestCheck<'_>, stack: &str) -> Verdict {
+    check.stack(stack)?;
+    for name in groups::of_stack(check.state, stack) {
+        check.volume(&name)?;
+    }
+    check.stack(stack)
+}
+
+/// Checks the backup of each volume as if it were requested alone.
+fn several_backups(
+    check: &mut RequestCheck<'_>,
+    request: &mut v1::BackUpVolumesRequest,
+) -> Verdict {
+    let v1::BackUpVolumesRequest {
+        stack,
+        names,
+        settings,
+    } = request;
+    let is_of_stack = names.is_empty();
+    let volumes = if is_of_stack {
+        check.stack(stack)?;
+        groups::of_stack(check.state, stack)
+    } else {
+        names.clone()
+    };
+    let settings = settings.get_or_insert_default();
+    let requested = settings.clone();
+    for name in volumes {
+        let mut single = v1::BackUpVolumeRequest {
+            name,
+            ..requested.clone()
+        };
+        backup(check, &mut single)?;
+        settings.keep = single.keep;
+    }
+    if is_of_stack {
+        check.stack(stack)
+    } else {
+        check.name(&names.join(","))
+    }
 }
 
 fn backup(check: &mut RequestCheck<'_>, request: &mut v1::BackUpVolumeRequest) -> Verdict {

@@ -42,6 +42,12 @@ impl RequestContext {
         RequestId::from_bits(self.derived(b"the second command"))
     }
 
+    /// Returns the context for the part of a request that concerns one of several objects.
+    pub(in crate::api) fn about(self, object: &str) -> Self {
+        let purpose = format!("the part about {object}");
+        Self(RequestId::from_bits(self.derived(purpose.as_bytes())))
+    }
+
     pub(in crate::api) fn service(self) -> ServiceId {
         ServiceId::from_bits(self.derived(b"a service"))
     }

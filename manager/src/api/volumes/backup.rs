@@ -36,7 +36,7 @@ impl VolumesApi {
 }
 
 /// Turns the request into the spec of an operation.
-fn backup_spec(
+pub(super) fn backup_spec(
     view: ClusterView<'_>,
     context: RequestContext,
     request: v1::BackUpVolumeRequest,

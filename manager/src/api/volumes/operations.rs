@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use muster_core::{
-    cluster::liveness::ClusterView,
+    cluster::liveness::{ClusterView, Liveness},
     command::OperationCommand,
     rejection::OperationError,
     services::members,
@@ -66,13 +66,7 @@ impl VolumesApi {
         context: RequestContext,
         spec: impl FnOnce(ClusterView<'_>) -> Result<OperationSpec, Status>,
     ) -> Result<v1::VolumeOperation, Status> {
-        let nodes: Vec<NodeId> = self
-            .handle
-            .replica
-            .read(|state| state.nodes().map(|node| node.id).collect());
-        futures_util::future::join_all(nodes.into_iter().map(|node| self.handle.known_state(node)))
-            .await;
-        let liveness = self.handle.leases.liveness();
+        let liveness = self.known_liveness().await;
         let now = self.handle.platform.clock.now();
         let inspect = |state: &State| {
             let spec = spec(ClusterView {
@@ -89,6 +83,60 @@ impl VolumesApi {
                 .await?;
         }
         self.show_operation(context.operation())
+    }
+
+    /// Waits until the state of every node is known, and returns those states.
+    async fn known_liveness(&self) -> Liveness {
+        let nodes: Vec<NodeId> = self
+            .handle
+            .replica
+            .read(|state| state.nodes().map(|node| node.id).collect());
+        futures_util::future::join_all(nodes.into_iter().map(|node| self.handle.known_state(node)))
+            .await;
+        self.handle.leases.liveness()
+    }
+
+    /// Returns the operations that `specs` builds, after checking that each one can begin or has begun.
+    pub(super) async fn plan_operations(
+        &self,
+        specs: impl FnOnce(ClusterView<'_>) -> Result<Vec<OperationSpec>, Status>,
+    ) -> Result<Vec<OperationSpec>, Status> {
+        let liveness = self.known_liveness().await;
+        let now = self.handle.platform.clock.now();
+        self.handle.replica.read(|state| {
+            let specs = specs(ClusterView {
+                state,
+                liveness: &liveness,
+                now,
+            })?;
+            for spec in specs
+                .iter()
+                .filter(|spec| state.operations().get(spec.id).is_none())
+            {
+                moves::check_beginning(state, spec).map_err(rejected)?;
+            }
+            Ok(specs)
+        })
+    }
+
+    /// Proposes several operations of one request. A repetition of the request begins those that are still missing.
+    pub(super) async fn begin_operations(
+        &self,
+        context: RequestContext,
+        specs: Vec<OperationSpec>,
+    ) -> Result<Vec<v1::VolumeOperation>, Status> {
+        let mut operations = Vec::new();
+        for spec in specs {
+            let id = spec.id;
+            let part = context.about(&id.to_string());
+            if let Repetition::New(()) = self.handle.inspect(part.first(), |_| Ok(()))? {
+                self.handle
+                    .propose_operation(part, OperationCommand::Begin(spec))
+                    .await?;
+            }
+            operations.push(self.show_operation(id)?);
+        }
+        Ok(operations)
     }
 
     pub(super) async fn cancel_operation(
@@ -156,7 +204,11 @@ impl VolumesApi {
                 liveness,
                 now,
             };
-            Some(show(state, Some(view), operation))
+            let output = operation.output.command_output.as_deref();
+            Some(v1::VolumeOperation {
+                command_output: output.unwrap_or_default().to_owned(),
+                ..show(state, Some(view), operation)
+            })
         });
         shown.ok_or_else(|| {
             Status::not_found(
@@ -231,8 +283,15 @@ pub(super) fn show(
     } else {
         usize::MAX
     };
+    let restored_path = operation.spec.restored_path();
+    let kept_path = restored_path.and(operation.output.file_paths.first());
     v1::VolumeOperation {
         warnings: Vec::new(),
+        command_output: String::new(),
+        restored_path: restored_path
+            .map(|restored| restored.path.clone())
+            .unwrap_or_default(),
+        kept_path: kept_path.cloned().unwrap_or_default(),
         id: operation.spec.id.to_string(),
         kind: kind.into(),
         step: jobs::wire_step(operation.step).into(),

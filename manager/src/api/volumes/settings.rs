@@ -93,6 +93,7 @@ fn apply_change(
         keep,
         verify_schedule,
         verify_command,
+        restore_command,
         service,
     } = change;
     let values = [
@@ -104,6 +105,7 @@ fn apply_change(
         keep,
         verify_schedule,
         verify_command,
+        restore_command,
     ]
     .map(Option::as_deref);
     values.into_iter().try_for_each(check_command)?;
@@ -125,7 +127,9 @@ fn apply_change(
         Status::invalid_argument(format!("volume {name} cannot be backed up: {error}"))
     })?;
     let has_dumps = matches!(policy.method, BackupMethod::Command(_));
-    let needs_service = has_dumps || policy.verification != VerificationPolicy::default();
+    let needs_service = has_dumps
+        || !policy.restore_command.is_empty()
+        || policy.verification != VerificationPolicy::default();
     let present_service = match present {
         Some(settings) if needs_service => settings.source.service(),
         Some(_) | None => None,

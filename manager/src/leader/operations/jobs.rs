@@ -34,6 +34,8 @@ use super::{JobHost, choice};
 
 /// Maximum number of characters of a node's message in the log.
 const MESSAGE_CHARS_MAX: usize = 1_000;
+/// Maximum number of characters of a command's output in the log.
+const OUTPUT_CHARS_MAX: usize = 4_096;
 
 pub(crate) fn wire_step(step: OperationStep) -> Step {
     match step {
@@ -62,6 +64,22 @@ pub(super) fn common_fields(state: &State, operation: &VolumeOperation) -> v1::V
     if operation.spec.is_verification() {
         job.set_action(Action::Verify);
         job.volumes = verification::scratch_names(&operation.spec);
+    }
+    for ((index, load), run) in operation
+        .spec
+        .loads()
+        .iter()
+        .enumerate()
+        .zip(operation.run_ids())
+    {
+        job.loads.push(v1::DumpLoad {
+            volume: load.volume.clone(),
+            scratch_volume: verification::scratch_name(operation.spec.id, index),
+            command: load.command.clone(),
+            task_id: verification::task(state, run)
+                .map(|task| task.id.to_string())
+                .unwrap_or_default(),
+        });
     }
     let storage = |name: &String| {
         Some((
@@ -124,12 +142,23 @@ pub(super) fn for_host(
                     .collect();
             }
         }
-        OperationKind::Restore { .. } => job.set_action(Action::Restore),
+        OperationKind::Restore { .. } => {
+            let path = operation.spec.restored_path();
+            job.path.extend(path.map(|restored| restored.path.as_str()));
+            let action = match path {
+                Some(restored) if restored.is_in_place => Action::RestorePathInPlace,
+                Some(_) => Action::RestorePath,
+                None if job.loads.is_empty() => Action::Restore,
+                None => Action::RestoreDumps,
+            };
+            job.set_action(action);
+        }
         OperationKind::Verification { .. } if host.is_none() => job.set_action(Action::List),
         OperationKind::Verification { command, .. } => {
             job.command.clone_from(command);
-            job.task_ids
-                .extend(verification::task(state, operation).map(|task| task.id.to_string()));
+            let runs = operation.run_ids().into_iter();
+            let tasks = runs.filter_map(|run| verification::task(state, run));
+            job.task_ids.extend(tasks.map(|task| task.id.to_string()));
         }
         OperationKind::Backup { policy, reason, .. } => {
             let mut service = None;
@@ -174,10 +203,7 @@ fn add_parts(
     let backup_parts = operation.spec.backup_parts();
     let mut parts = vec![v1::VolumeJob::default(); operation.spec.volumes.len().saturating_sub(1)];
     for (index, part) in [&mut *job].into_iter().chain(&mut parts).enumerate() {
-        let name = match &operation.spec.kind {
-            OperationKind::Restore { of, .. } if index == 0 => Some(of),
-            _ => operation.spec.volumes.get(index),
-        };
+        let name = operation.spec.repository_of(index);
         let key = repositories
             .get(index)
             .and_then(|access| access.key.as_ref());
@@ -323,6 +349,15 @@ fn printable(message: &str) -> String {
         .collect()
 }
 
+/// Like [`printable`] for the output of a command, whose lines and tabs stay.
+fn printable_output(output: &str) -> Box<str> {
+    let characters = output.chars().take(OUTPUT_CHARS_MAX);
+    let kept: String = characters
+        .filter(|c| !c.is_control() || matches!(c, '\n' | '\t'))
+        .collect();
+    kept.into()
+}
+
 pub(crate) fn stored(backup: &v1::StoredBackup) -> StoredBackup {
     StoredBackup {
         id: printable(&backup.id),
@@ -353,6 +388,12 @@ pub(super) fn report(
     {
         status = failed(&status.id, why.message());
     }
+    let has_paths = verified.is_some()
+        || operation.is_some_and(|operation| operation.spec.restores_path_in_place());
+    // Nobody reads the output of a scheduled verification, and a manager of version 0.3 cannot store any.
+    let is_requested = verified
+        .is_some_and(|spec| matches!(spec.kind, OperationKind::Verification { run: None, .. }));
+    let keeps_output = is_requested && state.is_upgraded() && !status.command_output.is_empty();
     let place = host.map(|node| format!("on node {}, ", volumes::node_name(state, node)));
     let error = format!("{}{}", place.unwrap_or_default(), printable(&status.error));
     let (state, failure) = match status.state() {
@@ -384,7 +425,7 @@ pub(super) fn report(
         file_paths: status
             .file_paths
             .iter()
-            .filter(|_| verified.is_some())
+            .filter(|_| has_paths)
             .cloned()
             .collect(),
         others: status.parts.iter().map(access).collect(),
@@ -399,6 +440,7 @@ pub(super) fn report(
         retention_error: (!status.error.is_empty()).then_some(error),
         is_direct: status.is_direct,
         killed_tasks: Vec::new(),
+        command_output: keeps_output.then(|| printable_output(&status.command_output)),
     };
     JobReport {
         state,

@@ -69,6 +69,7 @@ pub(super) fn request(state: &State, name: &str, chance: &SeededRng) -> Option<O
             of: name.to_owned(),
             backup: StoredBackup::default(),
             key: secret,
+            options: None,
         }
     };
     let id = OperationId::from_bits(chance.draw().into());

@@ -5,13 +5,20 @@
 
 use muster_proto::v1;
 use muster_types::parse;
+use tonic::{Code, Status};
 
-use super::progress::{self, WaitFlags};
+use super::{
+    is_pinned,
+    progress::{self, WaitFlags},
+};
 use crate::{
     connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
 };
+
+/// Length of a backup's id in lists.
+const SHORT_ID_CHARS: usize = 8;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct OperationFlags {
@@ -42,14 +49,16 @@ pub struct MoveArgs {
     pub name: String,
 }
 
-/// Back up a volume now
+/// Back up volumes now
 ///
 /// The backup is encrypted and deduplicated, and restic can read it. The defaults are the settings
 /// below x-muster.backup of the volume. Without such settings, all backups are kept. Other volumes that
-/// its tasks write to are backed up at the same moment, if they have the same settings.
+/// its tasks write to are backed up at the same moment, if they have the same settings. So are the
+/// named volumes that share a node, a store and a method.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume backup shop_db
+  muster volume backup shop_db shop_uploads
   muster volume backup --store offsite --method stop --check shop_db
   muster volume backup --command 'pg_dump -U shop' shop_db")]
 pub struct BackupArgs {
@@ -82,22 +91,24 @@ pub struct BackupArgs {
     pub only: bool,
     #[command(flatten)]
     pub flags: OperationFlags,
-    /// Name or id of the volume
-    #[arg(value_name = "VOLUME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub name: String,
+    /// Names or ids of volumes
+    #[arg(required = true, value_name = "VOLUME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub names: Vec<String>,
 }
 
 /// Restore volumes from their backups
 ///
 /// The backup is read beside the present data. Then the volume's tasks stop, and start again with the
 /// data of the backup. The former data stays on its node until `volume rm --former`. The volume need not
-/// exist, and its node may be lost. Volumes that were backed up together are restored together.
+/// exist, and its node may be lost. Volumes that a task writes together are restored together. A dump
+/// is first loaded into an empty volume by its restore_command.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume restore shop_db --from latest --node host3
-  muster volume restore shop_db --from 4f2a91c0 --as shop_db2")]
+  muster volume restore shop_db --from 4f2a91c0 --as shop_db2
+  muster volume restore shop_uploads --path 2027/invoice.pdf")]
 pub struct RestoreArgs {
-    /// Id from `muster volume backups`, or latest for the volume's own latest backup
+    /// Id from `muster volume backups` of any volume, or latest for the volume's own latest backup
     #[arg(
         long,
         value_name = "BACKUP",
@@ -114,6 +125,17 @@ pub struct RestoreArgs {
     /// Create a volume with this name, and leave the original as it is
     #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub new_name: Option<String>,
+    /// Restore only this file or directory, while the tasks run
+    ///
+    /// The path begins at the root of the volume. What is in its place gets another name beside it.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["command", "service"])]
+    pub path: Option<String>,
+    /// Command that loads a dump from its standard input (default: the volume's restore_command)
+    #[arg(long, value_name = "COMMAND")]
+    pub command: Option<String>,
+    /// Service that runs the command, if several write to the volume
+    #[arg(long, value_name = "SERVICE")]
+    pub service: Option<String>,
     /// Leave out the volumes that were backed up together with this one
     #[arg(long)]
     pub only: bool,
@@ -178,8 +200,8 @@ pub async fn move_volume(args: MoveArgs, context: &mut Context<'_>) -> Result<()
 
 pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let request = v1::BackUpVolumeRequest {
-        name: args.name,
+    let settings = v1::BackUpVolumeRequest {
+        name: String::new(),
         store: args.store.unwrap_or_default(),
         method: args.method,
         command: args.command,
@@ -190,8 +212,26 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
         service: args.service,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let response = daemon.volumes().back_up_volume(request).await?;
-    progress::follow(&daemon, response.into_inner(), args.flags.wait, context).await
+    if let [name] = args.names.as_slice() {
+        let request = v1::BackUpVolumeRequest {
+            name: name.clone(),
+            ..settings
+        };
+        let response = daemon.volumes().back_up_volume(request).await?;
+        return progress::follow(&daemon, response.into_inner(), args.flags.wait, context).await;
+    }
+    let request = v1::BackUpVolumesRequest {
+        stack: String::new(),
+        names: args.names,
+        settings: Some(settings),
+    };
+    let response = daemon
+        .volumes()
+        .back_up_volumes(request)
+        .await?
+        .into_inner();
+    context.out.warn(&response.warnings);
+    progress::follow_all(&daemon, response.operations, args.flags.wait, context).await
 }
 
 pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(), Error> {
@@ -203,6 +243,12 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
                 .to_owned(),
         ));
     }
+    if !is_single && (args.path.is_some() || args.command.is_some() || args.service.is_some()) {
+        return Err(Error::Failed(
+            "--path, --command and --service are for one volume; restore the others with a command of their own"
+                .to_owned(),
+        ));
+    }
     let daemon = context.connect().await?;
     let request_template = v1::RestoreVolumeRequest {
         name: String::new(),
@@ -211,6 +257,9 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
         node: args.node.unwrap_or_default(),
         new_name: args.new_name.unwrap_or_default(),
         is_alone: args.only,
+        source: String::new(),
+        command: args.command,
+        service: args.service,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
     let names = if is_single {
@@ -229,11 +278,11 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
             name,
             ..request_template.clone()
         };
-        let operation = match daemon.volumes().restore_volume(request).await {
-            Ok(response) => response.into_inner(),
-            Err(status) if is_single => return Err(status.into()),
-            Err(status) => {
-                batch.note(Err(status.into()), context.out)?;
+        let operation = match begin_restore(&daemon, request, args.path.as_deref()).await {
+            Ok(operation) => operation,
+            Err(error) if is_single => return Err(error),
+            Err(error) => {
+                batch.note(Err(error), context.out)?;
                 continue;
             }
         };
@@ -246,6 +295,81 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
         }
     }
     batch.outcome()
+}
+
+/// Begins a restore. If the volume has no backup with the requested id, it reads that of the volume which has one.
+async fn begin_restore(
+    daemon: &Daemon,
+    request: v1::RestoreVolumeRequest,
+    path: Option<&str>,
+) -> Result<v1::VolumeOperation, Error> {
+    let rejection = match send_restore(daemon, request.clone(), path).await {
+        Ok(operation) => return Ok(operation),
+        Err(status) => status,
+    };
+    let may_be_of_another = !request.backup_id.is_empty()
+        && request.new_name.is_empty()
+        && matches!(rejection.code(), Code::NotFound | Code::FailedPrecondition);
+    if may_be_of_another && let Some(source) = find_other_source(daemon, &request).await? {
+        let request = v1::RestoreVolumeRequest { source, ..request };
+        return Ok(send_restore(daemon, request, path).await?);
+    }
+    Err(rejection.into())
+}
+
+async fn send_restore(
+    daemon: &Daemon,
+    request: v1::RestoreVolumeRequest,
+    path: Option<&str>,
+) -> Result<v1::VolumeOperation, Status> {
+    let response = match path {
+        Some(path) => {
+            let request = v1::RestoreVolumePathRequest {
+                restore: Some(request),
+                path: path.to_owned(),
+            };
+            daemon.volumes().restore_volume_path(request).await?
+        }
+        None => daemon.volumes().restore_volume(request).await?,
+    };
+    Ok(response.into_inner())
+}
+
+/// Returns the other volume that has the requested backup, unless the request's own volume has it.
+///
+/// Only an id as the lists show it is looked up, because a shorter prefix could match an unrelated backup.
+async fn find_other_source(
+    daemon: &Daemon,
+    request: &v1::RestoreVolumeRequest,
+) -> Result<Option<String>, Error> {
+    if request.backup_id.len() < SHORT_ID_CHARS || has_backup(daemon, &request.name, request).await
+    {
+        return Ok(None);
+    }
+    for volume in daemon.list_volumes(Vec::new(), false).await? {
+        if is_pinned(&volume)
+            && volume.name != request.name
+            && has_backup(daemon, &volume.name, request).await
+        {
+            return Ok(Some(volume.name));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns whether the volume `name` has the requested backup. A store that cannot be read has none.
+async fn has_backup(daemon: &Daemon, name: &str, request: &v1::RestoreVolumeRequest) -> bool {
+    let list = v1::ListBackupsRequest {
+        name: name.to_owned(),
+        store: request.store.clone(),
+    };
+    let Ok(response) = daemon.volumes().list_backups(list).await else {
+        return false;
+    };
+    let backups = response.into_inner().backups;
+    backups
+        .iter()
+        .any(|backup| backup.id.starts_with(&request.backup_id))
 }
 
 /// Returns the name of the volume for each argument, which is a name or an id.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     connect::Daemon,
-    context::Context,
+    context::{BatchOutcome, Context},
     error::Error,
     format::text::{ago, one_line},
     out::{
@@ -71,7 +71,11 @@ pub(super) fn step_name(operation: &v1::VolumeOperation) -> &'static str {
 
 /// Returns what the operation is doing now, for people.
 fn step_description(operation: &v1::VolumeOperation) -> &'static str {
+    let is_restore = operation.kind() == Kind::Restore;
     match operation.step() {
+        Step::Start if is_restore => "starting its service on an empty volume",
+        Step::Check if is_restore => "loading the dump",
+        Step::Clean | Step::Upload if is_restore => "finishing the loaded data",
         Step::Prepare => "preparing",
         Step::Copy => "copying",
         Step::Stop => "stopping its tasks",
@@ -80,7 +84,7 @@ fn step_description(operation: &v1::VolumeOperation) -> &'static str {
         Step::FinalCopy if operation.is_direct => "uploading with its tasks stopped",
         Step::FinalCopy => "copying the last changes",
         Step::Upload => "uploading",
-        // Only a verification has this step. It waits until the temporary service that checks the data is running.
+        // A verification waits until the temporary service that checks the data is running.
         Step::Start => "waiting for its service",
         Step::Check => "checking",
         Step::Clean => "cleaning up",
@@ -200,6 +204,31 @@ pub(crate) async fn follow(
     }
 }
 
+/// Like [`follow`] for operations that have begun together. The failure of one does not end the wait for the others.
+pub(crate) async fn follow_all(
+    daemon: &Daemon,
+    operations: Vec<v1::VolumeOperation>,
+    flags: WaitFlags,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut finished = Vec::new();
+    for operation in operations {
+        finished.extend(watch(daemon, operation, flags, context).await?);
+    }
+    let mut batch = BatchOutcome::default();
+    for operation in finished {
+        // Its tasks may have waited for the volumes of a later operation.
+        let operation = if is_starting_tasks(&operation) {
+            reload(daemon, &operation).await?
+        } else {
+            operation
+        };
+        let outcome = report_result(&operation, context);
+        batch.note(outcome, context.out)?;
+    }
+    batch.outcome()
+}
+
 /// Returns the operation once it has finished, or `None` with `--detach`. Fails if the watch is interrupted.
 pub(super) async fn watch(
     daemon: &Daemon,
@@ -253,6 +282,9 @@ pub(super) fn report_result(
         )));
     }
     context.out.warn(&warnings(finished));
+    for line in finished.command_output.lines() {
+        context.out.line(line)?;
+    }
     context
         .out
         .line(result_line(finished, context.environment.now()))?;
@@ -364,6 +396,16 @@ fn result_line(operation: &v1::VolumeOperation, now: Timestamp) -> String {
             let seconds = operation.verified_in_ms.div_ceil(1_000);
             let duration = show::duration(Duration::from_secs(seconds));
             format!("backup {backup_id} of {subject}, made {backup_age}, is verified in {duration}")
+        }
+        Kind::Restore if !operation.restored_path.is_empty() => {
+            let path = one_line(&operation.restored_path);
+            let kept = match operation.kept_path.as_str() {
+                "" => String::new(),
+                kept_path => format!("; what was there is now {}", one_line(kept_path)),
+            };
+            format!(
+                "{path} in {subject} is restored from backup {backup_id}, made {backup_age}{kept}"
+            )
         }
         Kind::Restore => {
             let verb = if operation.volumes.len() == 1 {

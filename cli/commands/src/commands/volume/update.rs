@@ -44,6 +44,9 @@ pub struct BackupFlags {
     /// Command whose output is the backup; it runs in a task with /bin/sh
     #[arg(long, value_name = "COMMAND")]
     pub backup_command: Option<String>,
+    /// Command that loads a dump from its standard input, such as "psql -U shop"
+    #[arg(long, value_name = "COMMAND")]
+    pub backup_restore_command: Option<String>,
     /// Service that runs the commands, if several write to the volume
     #[arg(long, value_name = "SERVICE")]
     pub backup_service: Option<String>,
@@ -73,6 +76,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         keep: backup.backup_keep,
         verify_schedule: backup.verify_schedule,
         verify_command: backup.verify_command,
+        restore_command: backup.backup_restore_command,
         service: backup.backup_service,
     };
     let has_settings = change != v1::BackupSettingsChange::default();

@@ -31,6 +31,7 @@ use crate::{
     cluster::liveness::ClusterView,
     command::OperationCommand,
     plan::IdSource,
+    rejection::OperationError,
     state::{
         BackupPart, BackupReason, BackupRecord, BackupSubject, Maintenance, OperationFailure,
         OperationKind, OperationSpec, State, VolumeOperation,
@@ -186,6 +187,7 @@ pub fn part(
         Maintenance::None
     };
     policy.verification = Default::default();
+    policy.restore_command.clear();
     BackupPart {
         policy,
         run,
@@ -266,10 +268,37 @@ fn scheduled_spec(
             return verification::spec(view, policies, id, name, request).ok();
         }
         BackupSubject::Volume(name) if policy.method.has_moment() => {
+            let of_stack = groups::scheduled_with(state, policies, name).split_off(1);
+            let spec =
+                scheduled_backup(view, policies, id, (subject, first_part.clone()), of_stack);
+            // A volume that cannot be read must not hold up the backups of its whole stack.
+            if matches!(
+                moves::check_beginning(state, &spec),
+                Ok(()) | Err(OperationError::Busy { .. })
+            ) {
+                return Some(spec);
+            }
             groups::backed_up_with(state, policies, name).split_off(1)
         }
         BackupSubject::Volume(_) | BackupSubject::State(_) => Vec::new(),
     };
+    Some(scheduled_backup(
+        view,
+        policies,
+        id,
+        (subject, first_part),
+        others,
+    ))
+}
+
+/// Returns the spec of a scheduled backup of one subject together with the volumes `others`.
+fn scheduled_backup(
+    view: ClusterView<'_>,
+    policies: &Policies,
+    id: OperationId,
+    first: (&BackupSubject, BackupPart),
+    others: Vec<String>,
+) -> OperationSpec {
     let mut other_parts = Vec::new();
     for name in others {
         if let Some(other_part) =
@@ -278,12 +307,7 @@ fn scheduled_spec(
             other_parts.push((name, other_part));
         }
     }
-    Some(spec(
-        id,
-        (subject, first_part),
-        other_parts,
-        BackupReason::Schedule,
-    ))
+    spec(id, first, other_parts, BackupReason::Schedule)
 }
 
 /// Returns the first due time that no success has followed. It may be in the future.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_types::{node::NodeState, task::Task};
 
-use super::{backups, moves::VolumeGroup, verification};
+use super::{backups, dumps, moves::VolumeGroup, verification};
 use crate::{
     cluster::liveness::ClusterView,
     command::OperationCommand,
@@ -134,6 +134,7 @@ fn advance(
         step: operation.step,
         output: StepOutput {
             file_paths: writer.output.file_paths.clone(),
+            command_output: writer.output.command_output.clone(),
             ..step_output(view.state, operation, reader)
         },
     })
@@ -256,8 +257,10 @@ fn is_complete(
         (Move { .. } | Backup { .. }, Step::Stop) => has_stopped(),
         (Backup { .. } | Verification { .. }, Step::Prepare) => reader == Done,
         (Verification { .. }, Step::Copy) => writer >= Ready,
-        (Verification { .. }, Step::Start) => verification::has_started(view, operation),
-        (Verification { .. }, Step::Check) => writer >= Copied,
+        (Verification { .. } | Restore { .. }, Step::Start) => {
+            verification::has_started(view, operation)
+        }
+        (Verification { .. } | Restore { .. }, Step::Check) => writer >= Copied,
         (Verification { .. }, Step::Clean) => writer == Done,
         (Backup { .. }, Step::Copy) if operation.spec.steps().contains(&Step::Stop) => {
             reader >= Ready
@@ -271,13 +274,15 @@ fn is_complete(
             };
             reader == Done && (operation.source.is_none() || !awaits_state())
         }
-        (Restore { .. }, Step::Copy) => writer == Done,
+        (Restore { .. }, Step::Copy) if !operation.spec.loads().is_empty() => writer >= Ready,
+        (Restore { .. }, Step::Clean) => dumps::have_stopped(state, operation),
+        (Restore { .. }, Step::Copy | Step::Upload) => writer == Done,
         (Restore { .. }, Step::Stop) => {
             let is_lost =
                 |node| state.node(node).is_none() || view.liveness.of(node) == NodeState::Down;
             writer == Done && (has_stopped() || operation.source.is_some_and(is_lost))
         }
-        (Move { .. } | Restore { .. }, Step::Upload)
+        (Move { .. }, Step::Upload)
         | (Restore { .. }, Step::Prepare | Step::FinalCopy)
         | (Verification { .. }, Step::Stop | Step::FinalCopy | Step::Upload)
         | (_, Step::Start | Step::Check | Step::Clean | Step::Done | Step::Failed) => false,

@@ -12,7 +12,7 @@ use std::{
 use muster_types::{
     backup::{SettingsSource, VERIFICATION_LABEL},
     file::FileLayout,
-    id::{NodeId, OperationId},
+    id::{NodeId, OperationId, ServiceId},
     mount::{Mount, MountSource, VolumeOptions, VolumePart},
     node::{Availability, NodeState},
     parse,
@@ -36,7 +36,7 @@ use crate::{
         VolumeOperation,
     },
     volumes,
-    volumes::node_name,
+    volumes::{MountedVolume, node_name},
 };
 
 /// Where the run finds a dump.
@@ -112,7 +112,7 @@ pub fn spec(
 ///
 /// The service that the user has `named` comes first, and then the one from the volume's backup settings. Otherwise
 /// the volume must have a single writer in its stack, or else a single reader.
-fn choose_service<'a>(
+pub fn choose_service<'a>(
     state: &'a State,
     name: &str,
     named: Option<&str>,
@@ -218,34 +218,47 @@ fn choose_node(
 #[must_use]
 pub fn scratch_names(spec: &OperationSpec) -> Vec<String> {
     (0..spec.volumes.len())
-        .map(|index| format!("muster-verify-{}-{index}", spec.id))
+        .map(|index| scratch_name(spec.id, index))
         .collect()
 }
 
-/// Returns the task of the verification's run, once the planner has created it.
+/// Returns the name of a scratch volume. Its node removes it once the operation has no job there.
 #[must_use]
-pub fn task<'a>(state: &'a State, operation: &VolumeOperation) -> Option<&'a Task> {
+pub fn scratch_name(operation: OperationId, index: usize) -> String {
+    format!("muster-verify-{operation}-{index}")
+}
+
+/// Returns the task of an operation's run, once the planner has created it.
+#[must_use]
+pub fn task(state: &State, run: ServiceId) -> Option<&Task> {
     state
-        .tasks_of_service(operation.run_id())
+        .tasks_of_service(run)
         .min_by_key(|task| (task.created_at, task.id))
 }
 
-/// Returns the spec of the run: the verified service on scratch volumes, without networks and without access to the
-/// host. It returns `None` if the service is gone, or no longer mounts the volume.
-pub(crate) fn run_spec(state: &State, operation: &VolumeOperation) -> Option<ServiceSpec> {
-    let OperationKind::Verification { node, service, .. } = operation.spec.kind else {
-        return None;
-    };
-    let verified = state.service(service)?;
-    let first = operation.spec.volumes.first()?;
-    let of_slot =
-        |slot| volumes::of_slot(state, verified, &verified.template, slot).collect::<Vec<_>>();
-    let mounted = volumes::distinct_slots(verified)
-        .map(of_slot)
-        .find(|slot_volumes| slot_volumes.iter().any(|volume| volume.name == *first))?;
-    let mut spec = single::spec(state, verified, operation.run_id(), RunKind::Verification);
+/// Returns the volumes of the service's first slot that mounts the volume `name`.
+pub(super) fn slot_with<'a>(
+    state: &'a State,
+    service: &'a Service,
+    name: &str,
+) -> Option<Vec<MountedVolume<'a>>> {
+    volumes::distinct_slots(service)
+        .map(|slot| volumes::of_slot(state, service, &service.template, slot).collect::<Vec<_>>())
+        .find(|slot_volumes| slot_volumes.iter().any(|volume| volume.name == name))
+}
+
+/// Returns a run of the service on `node`, without networks and without access to the host. It still has the mounts of
+/// the service. The caller replaces them, and then calls [`finish_mounts`].
+pub(super) fn isolated_run(
+    state: &State,
+    service: &Service,
+    operation: OperationId,
+    run: ServiceId,
+    node: NodeId,
+) -> ServiceSpec {
+    let mut spec = single::spec(state, service, run, RunKind::Verification);
     let task = &mut spec.task;
-    let original = &verified.spec.task.container;
+    let original = &service.spec.task.container;
     task.networks.clear();
     task.placement.constraints = parse::constraint(&format!("node.id=={node}"))
         .into_iter()
@@ -253,11 +266,10 @@ pub(crate) fn run_spec(state: &State, operation: &VolumeOperation) -> Option<Ser
     let container = &mut task.container;
     container
         .labels
-        .insert(VERIFICATION_LABEL.to_owned(), operation.spec.id.to_string());
+        .insert(VERIFICATION_LABEL.to_owned(), operation.to_string());
     container.health = original.health.clone();
     container.health_timing = original.health_timing;
     container.hostname = original.hostname.clone();
-    container.stop_signal = Some("SIGKILL".to_owned());
     let options = &mut container.options;
     options.host_network = false;
     options.privileges.host_pid = false;
@@ -270,6 +282,32 @@ pub(crate) fn run_spec(state: &State, operation: &VolumeOperation) -> Option<Ser
     container
         .files
         .retain(|file| file.layout != FileLayout::Seed);
+    spec
+}
+
+/// Covers the written paths inside the run's bind mounts, and removes the scopes that it has from its service.
+pub(super) fn finish_mounts(state: &State, spec: &mut ServiceSpec) {
+    let mounts = &mut spec.task.container.mounts;
+    let covers = covering_mounts(mounts, &written_paths(state));
+    mounts.extend(covers);
+    spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
+}
+
+/// Returns the spec of the run: the verified service on scratch volumes. It returns `None` if the service is gone, or
+/// no longer mounts the volume.
+pub(crate) fn run_spec(
+    state: &State,
+    operation: &VolumeOperation,
+    run: ServiceId,
+) -> Option<ServiceSpec> {
+    let OperationKind::Verification { node, service, .. } = operation.spec.kind else {
+        return None;
+    };
+    let verified = state.service(service)?;
+    let mounted = slot_with(state, verified, operation.spec.volumes.first()?)?;
+    let mut spec = isolated_run(state, verified, operation.spec.id, run, node);
+    let container = &mut spec.task.container;
+    container.stop_signal = Some("SIGKILL".to_owned());
     let scratch = scratch_names(&operation.spec);
     let repositories = operation.repositories();
     let mut scopes = Vec::new();
@@ -305,28 +343,26 @@ pub(crate) fn run_spec(state: &State, operation: &VolumeOperation) -> Option<Ser
                 let target = DUMP_TARGET.to_owned();
                 container.mounts.retain(|other| other.target != target);
                 container.mounts.push(Mount {
-                    source: scratch_volume(&scratch[index], None),
+                    source: scratch_volume(&scratch[index], None, true),
                     target,
                     read_only: false,
                 });
                 MountSource::volume("")
             }
-            None => scratch_volume(&scratch[index], mount.volume_part()),
+            None => scratch_volume(&scratch[index], mount.volume_part(), true),
         };
         container.mounts.push(Mount { source, ..mount });
     }
-    let covers = covering_mounts(&container.mounts, &written_paths(state));
-    container.mounts.extend(covers);
-    spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
+    finish_mounts(state, &mut spec);
     spec.labels.extend(scopes);
     Some(spec)
 }
 
-fn scratch_volume(name: &str, part: Option<&VolumePart>) -> MountSource {
+pub(super) fn scratch_volume(name: &str, part: Option<&VolumePart>, no_copy: bool) -> MountSource {
     let options = VolumeOptions {
         part: part.cloned(),
         labels: [(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned())].into(),
-        no_copy: true,
+        no_copy,
         ..VolumeOptions::default()
     };
     MountSource::Volume {
@@ -354,7 +390,7 @@ fn is_written_by_any_service(state: &State, source: &str) -> bool {
 ///
 /// A socket would let the run reach the outside, even through a read-only mount. Any data that a service writes to may
 /// contain a socket, so an empty volume replaces it.
-fn harmless(state: &State, mount: Mount) -> Option<Mount> {
+pub(super) fn harmless(state: &State, mount: Mount) -> Option<Mount> {
     let is_bind = matches!(mount.source, MountSource::Bind { .. });
     let is_file = match mount.volume_part() {
         Some(VolumePart::File) => true,
@@ -429,10 +465,13 @@ fn covering_mounts(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> 
 }
 
 pub(super) fn has_started(view: ClusterView<'_>, operation: &VolumeOperation) -> bool {
-    task(view.state, operation).is_some_and(|task| task.status.state == TaskState::Running)
+    let mut runs = operation.run_ids().into_iter();
+    runs.all(|run| {
+        task(view.state, run).is_some_and(|task| task.status.state == TaskState::Running)
+    })
 }
 
-/// Returns why the run cannot check the data.
+/// Returns why a run cannot check the data, or cannot load its dump.
 pub(super) fn failure(
     view: ClusterView<'_>,
     operation: &VolumeOperation,
@@ -440,10 +479,19 @@ pub(super) fn failure(
     if !matches!(operation.step, OperationStep::Start | OperationStep::Check) {
         return None;
     }
-    if view.state.service(operation.run_id()).is_none() {
+    let mut runs = operation.run_ids().into_iter();
+    runs.find_map(|run| failure_of_run(view, operation, run))
+}
+
+fn failure_of_run(
+    view: ClusterView<'_>,
+    operation: &VolumeOperation,
+    run: ServiceId,
+) -> Option<OperationFailure> {
+    if view.state.service(run).is_none() {
         return Some(OperationFailure::Changed);
     }
-    let task = task(view.state, operation)?;
+    let task = task(view.state, run)?;
     let reason = match &task.waiting {
         _ if task.status.state == TaskState::Complete => "it has exited".to_owned(),
         _ if task.status.state.is_final() => {
@@ -461,6 +509,13 @@ pub(super) fn failure(
         }
         Some(_) | None => return None,
     };
+    if operation.spec.is_restore() {
+        return Some(OperationFailure::Job(format!(
+            "task {}, which loads the dump, does not run: {reason}; its service has to start on an \
+             empty volume and without a network",
+            task.name()
+        )));
+    }
     Some(OperationFailure::Job(format!(
         "the service does not run on the restored data: {reason}; look at the data with \
          `muster volume restore {} --as COPY`",
