@@ -162,8 +162,9 @@ impl From<&Problem> for v1::Problem {
             backup_at: match domain.backup {
                 LastBackup::Unknown => None,
                 LastBackup::None => Some(0),
-                LastBackup::At(time) => Some(time.millis()),
+                LastBackup::At(time) | LastBackup::DumpWithoutCommand(time) => Some(time.millis()),
             },
+            lacks_restore_command: matches!(domain.backup, LastBackup::DumpWithoutCommand(_)),
             ..cause_to_wire(&domain.cause)
         }
     }
@@ -185,6 +186,9 @@ impl TryFrom<v1::Problem> for Problem {
             backup: match wire.backup_at {
                 None => LastBackup::Unknown,
                 Some(0) => LastBackup::None,
+                Some(time) if wire.lacks_restore_command => {
+                    LastBackup::DumpWithoutCommand(field::timestamp("backup_at", time)?)
+                }
                 Some(time) => LastBackup::At(field::timestamp("backup_at", time)?),
             },
             cause: cause_from_wire(wire)?,

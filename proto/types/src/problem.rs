@@ -35,6 +35,8 @@ pub enum LastBackup {
     Unknown,
     None,
     At(Timestamp),
+    /// The backup is a dump, and the volume has no `restore_command`.
+    DumpWithoutCommand(Timestamp),
 }
 
 /// The object that has a problem. Problems are listed in this order.

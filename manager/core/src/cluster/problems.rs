@@ -236,7 +236,17 @@ fn last_backup(state: &State, volume: &str, cause: &ProblemCause) -> LastBackup 
     let record = operations.record(&BackupSubject::Volume(volume.to_owned()));
     match record.and_then(|record| record.success.as_ref()) {
         _ if may_have_others => LastBackup::Unknown,
-        Some((at, store)) if operations.stores.contains_key(store) => LastBackup::At(*at),
+        Some((at, store)) if operations.stores.contains_key(store) => {
+            let settings = state
+                .volumes()
+                .get(volume)
+                .and_then(|volume| volume.backup.as_ref());
+            if settings.is_some_and(|settings| settings.policy.lacks_restore_command()) {
+                LastBackup::DumpWithoutCommand(*at)
+            } else {
+                LastBackup::At(*at)
+            }
+        }
         // A change of the store's URL clears the record's success.
         None if record
             .is_none_or(|record| record.attempt.is_none() && record.maintained_at.is_none())

@@ -559,6 +559,10 @@ impl LastBackup {
                 };
                 format!("load {backup} with `muster volume restore {volume}`, ")
             }
+            Self::DumpWithoutCommand(time) => format!(
+                "load its dump of {time} with `muster volume restore {volume} --command COMMAND` \
+                 (COMMAND reads the dump from its standard input, as psql does), "
+            ),
         }
     }
 }
