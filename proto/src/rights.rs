@@ -115,10 +115,14 @@ rights! {
     Volumes/MoveVolume: Admin, Change, "volume move";
     Volumes/BackUpVolume: Operator, Change, "volume backup";
     Volumes/RestoreVolume: Admin, Change, "volume restore";
+    Volumes/RestoreVolumePath: Admin, Change, "volume restore";
+    Volumes/BackUpVolumes: Operator, Change, "stack backup";
+    Volumes/RestoreStack: Admin, Change, "stack restore";
     Volumes/VerifyVolume: Operator, Change, "volume verify";
     Volumes/GetVolumeOperation: Viewer, Read, "volume inspect";
     Volumes/CancelVolumeOperation: Admin, Change, "volume cancel";
     Volumes/ListBackups: Viewer, Read, "volume backups";
+    Volumes/ListStackBackups: Viewer, Read, "stack backups";
     Volumes/PutBackupStore: Admin, Change, "backup-store update";
     Volumes/ListBackupStores: Admin, Read, "backup-store ls";
     Volumes/DeleteBackupStore: Admin, Change, "backup-store rm";

@@ -28,8 +28,9 @@ pub use self::{
     },
     keys::{KeyRotation, KeyState, RotationStage},
     operation::{
-        BackupDemand, BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind,
-        OperationSpec, OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation,
+        BackupDemand, BackupPart, BackupReason, DumpLoad, Maintenance, OperationFailure,
+        OperationKind, OperationSpec, OperationStep, RepositoryAccess, RestoreOptions,
+        RestoredPath, StepOutput, StoredBackup, VolumeOperation,
     },
     operations::{
         BackupRecord, BackupStore, BackupSubject, DefaultBackups, LeftCopy, Operations,

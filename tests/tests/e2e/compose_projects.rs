@@ -4,6 +4,7 @@ mod api;
 mod commands;
 mod daily;
 mod home;
+mod data;
 mod includes;
 mod keys;
 mod peers;

@@ -180,7 +180,9 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
                 target: v1::deploy_stack_request::Target::Spec(Default::default())
             })
         }
-        "FindProject" => message!(FindProjectRequest { stack: stack }),
+        "FindProject" | "BackUpVolumes" | "ListStackBackups" => {
+            message!(FindProjectRequest { stack: stack })
+        }
         "WatchStack" | "CompareRevision" | "ForgetStack" | "ListGrants" => {
             message!(WatchStackRequest {
                 stack: stack,

@@ -5,6 +5,7 @@
 //! commands also see the stacks that Docker's client has deployed.
 
 pub mod allow;
+pub mod backups;
 pub mod build;
 pub mod check;
 pub mod config;
@@ -19,6 +20,7 @@ pub(super) mod objects;
 pub mod ps;
 pub mod relocate;
 pub(super) mod review;
+pub mod restore;
 pub mod rm;
 pub mod rollback;
 pub mod services;
@@ -34,6 +36,8 @@ use crate::{connect::Daemon, context::Context, error::Error, view::ServiceView};
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Allow(Box<allow::Args>),
+    Backup(backups::BackupArgs),
+    Backups(backups::ListArgs),
     Build(build::Args),
     Check(check::Args),
     Config(config::Args),
@@ -44,6 +48,7 @@ pub enum Command {
     Ls(ls::Args),
     Move(relocate::Args),
     Ps(ps::Args),
+    Restore(restore::Args),
     #[command(visible_aliases = ["remove", "down"])]
     Rm(rm::Args),
     Rollback(rollback::Args),
@@ -53,6 +58,8 @@ pub enum Command {
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
         Command::Allow(args) => allow::run(*args, context).await,
+        Command::Backup(args) => backups::back_up(args, context).await,
+        Command::Backups(args) => backups::list(args, context).await,
         Command::Build(args) => build::run(args, context).await,
         Command::Check(args) => check::run(&args, context),
         Command::Config(args) => config::run(&args, context),
@@ -63,6 +70,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Ls(args) => ls::run(args, context).await,
         Command::Move(args) => relocate::run(args, context).await,
         Command::Ps(args) => ps::run(args, context).await,
+        Command::Restore(args) => restore::run(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
         Command::Services(args) => services::run(args, context).await,
     }

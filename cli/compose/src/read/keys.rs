@@ -287,6 +287,7 @@ pub(super) const BACKUP: Keys = &[
     ("keep", Read),
     ("method", Read),
     ("command", Read),
+    ("restore_command", Read),
     ("service", Read),
     ("verify", Read),
 ];

@@ -76,6 +76,7 @@ fn waits_for_last_manager(command: &Command) -> bool {
 
 fn is_new_spec(spec: &ServiceSpec) -> bool {
     backup::decline_default(&spec.labels)
+        || backup::have_restore_command(&spec.labels)
         || spec.is_stopped()
         || spec.has_fixed_address()
         || spec.shares_aliases()
@@ -122,6 +123,8 @@ fn is_new_volume_command(command: &VolumeCommand) -> bool {
 fn is_new_operation_command(command: &OperationCommand) -> bool {
     match command {
         OperationCommand::FollowLabels(_) | OperationCommand::BeginDefaultBackups => true,
+        OperationCommand::Begin(spec) if spec.restore_options().is_some() => true,
+        OperationCommand::Advance { output, .. } => output.command_output.is_some(),
         OperationCommand::Begin(spec) => spec
             .backup_parts()
             .iter()
@@ -129,9 +132,10 @@ fn is_new_operation_command(command: &OperationCommand) -> bool {
         OperationCommand::SetBackups(changes) => changes
             .iter()
             .filter_map(|(_, settings)| settings.as_ref())
-            .any(|settings| settings.policy.declines_default),
-        OperationCommand::Advance { .. }
-        | OperationCommand::SetCursor { .. }
+            .any(|settings| {
+                settings.policy.declines_default || !settings.policy.restore_command.is_empty()
+            }),
+        OperationCommand::SetCursor { .. }
         | OperationCommand::Drain { .. }
         | OperationCommand::ForgetCopy(_)
         | OperationCommand::PutStore { .. }
