@@ -3,8 +3,8 @@
 mod api;
 mod commands;
 mod daily;
-mod home;
 mod data;
+mod home;
 mod includes;
 mod keys;
 mod peers;

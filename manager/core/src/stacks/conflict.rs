@@ -139,18 +139,20 @@ pub enum Conflict {
 impl Conflict {
     /// Returns the conflict as it applies if the files still have the `kept` services, which are never pruned.
     pub(super) fn given_kept(self, kept: &BTreeSet<String>) -> Self {
-        match self {
-            Self::TakenByLeftover {
-                claim,
-                service,
-                holder,
-            } if kept.contains(&holder) => Self::TakenByKept {
-                claim,
-                service,
-                holder,
-            },
-            other => other,
+        if let Self::TakenByLeftover {
+            claim,
+            service,
+            holder,
+        } = &self
+            && kept.contains(holder)
+        {
+            return Self::TakenByKept {
+                claim: claim.clone(),
+                service: service.clone(),
+                holder: holder.clone(),
+            };
         }
+        self
     }
 }
 
