@@ -56,6 +56,9 @@ pub struct Definition {
     /// Content of the container's `/etc/hosts` and `/etc/resolv.conf`.
     pub hosts: String,
     pub resolv_conf: String,
+    /// Directory of those files and of `/etc/hostname`, relative to the container's directory. The container sees this
+    /// path in `/proc/self/mountinfo`.
+    pub own_files_in: PathBuf,
     pub log: LogLimits,
     /// Containers with the same group share an IPC namespace. Each has its own `/dev/shm`.
     pub ipc_group: Option<String>,

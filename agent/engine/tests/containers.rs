@@ -192,6 +192,16 @@ fn a_container_is_isolated() {
 }
 
 #[muster_lab::test(gate)]
+fn a_container_sees_the_directory_of_its_own_files() {
+    let mut engine = require!(Engine::new());
+    let definition = Definition {
+        own_files_in: "containers/abc".into(),
+        ..engine.define("cat /etc/hostname; grep -c /containers/abc/ /proc/self/mountinfo")
+    };
+    assert_eq!(engine.run(&definition), (0, "box\n3\n".to_owned()));
+}
+
+#[muster_lab::test(gate)]
 fn settings_reach_the_process() {
     let mut engine = require!(Engine::new());
     let volume = engine.dir.path().join("volume");

@@ -100,11 +100,11 @@ async fn find<'v>(
     if let Some(named) = view.named(wanted) {
         return (!is_name_in_engine(api, wanted).await).then_some(named);
     }
-    let has_id = |id: &String| wanted.len() >= SHORT_ID_CHARS && id.starts_with(wanted);
+    let has_id = |id: String| wanted.len() >= SHORT_ID_CHARS && id.starts_with(wanted);
     view.containers
         .iter()
         .find(|(_, container)| {
-            container.engine_name == wanted || container.container_id.as_ref().is_some_and(has_id)
+            container.engine_name == wanted || container.api_id().is_some_and(has_id)
         })
         .map(|(task, container)| (*task, container))
 }

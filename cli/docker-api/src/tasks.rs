@@ -9,6 +9,7 @@ use http::StatusCode;
 use muster_core::state::State;
 use muster_docker::service::{Port, write_port};
 use muster_types::{
+    container::api_container_id,
     endpoint::PortConfig,
     id::{NetworkId, NodeId, ServiceId},
     service::Service,
@@ -274,7 +275,11 @@ fn write_status(task: &Task, out: &mut Vec<u8>) -> Result<(), ApiError> {
         field(out, r#","Err":"#, &reason.to_string())?;
     }
     if let Some(id) = &status.container_id {
-        field(out, r#","ContainerStatus":{"ContainerID":"#, id)?;
+        field(
+            out,
+            r#","ContainerStatus":{"ContainerID":"#,
+            &api_container_id(id),
+        )?;
         // Only the node knows the process. Docker also writes zero for a container that has exited.
         let code = status.exit_code.unwrap_or_default();
         field(out, r#","PID":0,"ExitCode":"#, &code)?;

@@ -11,7 +11,7 @@ use muster_proto::v1::{ImageDeclarations, volume_request::Request};
 use muster_types::{
     container::ContainerSpec,
     health::HealthPolicy,
-    project_containers::{IMAGE_PORTS_LABEL, PortRange},
+    project_containers::{IMAGE_HEALTH_LABEL, IMAGE_PORTS_LABEL, PortRange},
     registry::RegistryCredentials,
     service::ServiceSpec,
 };
@@ -91,7 +91,7 @@ impl ImageInspector {
             }
             Some(problem) => Err(Status::failed_precondition(problem)),
             None => {
-                record_ports(spec, with_same_image, declared.as_ref());
+                record_in_labels(spec, with_same_image, declared.as_ref());
                 keep_volumes(spec, before, declared);
                 Ok(warning)
             }
@@ -151,23 +151,27 @@ impl ImageInspector {
     }
 }
 
-/// Records the ports that the image exposes, because a proxy on another node cannot inspect the image. If the image
-/// cannot be read, the ports of the earlier spec with the same image stay.
-fn record_ports(
+/// Records the image's exposed ports and whether it has a health check, for Docker's API of all nodes. If the image
+/// cannot be read, the labels of the earlier spec with the same image stay.
+fn record_in_labels(
     spec: &mut ServiceSpec,
     with_same_image: Option<&ServiceSpec>,
     declared: Option<&ImageDeclarations>,
 ) {
-    let ports = match declared {
-        Some(declared) => {
-            let ports = declared.exposed_ports.iter().map(String::as_str);
-            PortRange::label(ports.filter_map(PortRange::parse).collect())
+    let ports = declared.and_then(|declared| {
+        let ports = declared.exposed_ports.iter().map(String::as_str);
+        PortRange::label(ports.filter_map(PortRange::parse).collect())
+    });
+    let has_health_check = declared.is_some_and(|declared| declared.has_health_check);
+    let health = has_health_check.then(|| "true".to_owned());
+    for (key, mut value) in [(IMAGE_PORTS_LABEL, ports), (IMAGE_HEALTH_LABEL, health)] {
+        if declared.is_none() {
+            value = with_same_image.and_then(|before| before.labels.get(key).cloned());
         }
-        None => with_same_image.and_then(|before| before.labels.get(IMAGE_PORTS_LABEL).cloned()),
-    };
-    spec.labels.remove(IMAGE_PORTS_LABEL);
-    if let Some(ports) = ports {
-        spec.labels.insert(IMAGE_PORTS_LABEL.to_owned(), ports);
+        spec.labels.remove(key);
+        if let Some(value) = value {
+            spec.labels.insert(key.to_owned(), value);
+        }
     }
 }
 

@@ -103,6 +103,20 @@ pub struct ContainerSpec {
     pub no_new_privileges: Option<bool>,
 }
 
+/// Returns the id of a container in Docker's API, given its id in its engine.
+///
+/// The embedded engine uses the task's id, but tools such as nginx-proxy accept only ids of Docker Engine's length.
+/// The id is padded at its end, so the task's id still finds the container as a prefix.
+#[must_use]
+pub fn api_container_id(engine_id: &str) -> String {
+    const CHARS: usize = 64;
+    if engine_id.len() == crate::id::ID_TEXT_LEN {
+        format!("{engine_id:0<CHARS$}")
+    } else {
+        engine_id.to_owned()
+    }
+}
+
 impl ContainerSpec {
     /// Returns whether the container gets no interface but the loopback.
     #[must_use]

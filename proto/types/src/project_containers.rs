@@ -15,6 +15,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    container::api_container_id,
     endpoint::{PortConfig, Protocol},
     id::{NetworkId, NodeId, TaskId},
     network::Subnet,
@@ -30,6 +31,8 @@ pub const CONTAINER_NAME_LABEL: &str = "muster.container_name";
 pub const EXPOSE_LABEL: &str = "muster.expose";
 /// Label with the ports that a service's image exposes. A deployment sets it.
 pub const IMAGE_PORTS_LABEL: &str = "muster.image_ports";
+/// Label of a service whose image has a health check. A deployment sets it.
+pub const IMAGE_HEALTH_LABEL: &str = "muster.image_health";
 
 /// Maximum number of port ranges in a label. That many always fit into its value.
 const LABEL_RANGES_MAX: usize = 256;
@@ -148,16 +151,27 @@ pub struct ProjectContainer {
     pub engine_name: String,
     /// Name of the service in the cluster, such as `shop_web`.
     pub service_name: String,
-    /// `None` until the task's node has reported a container.
+    /// Id in the engine. `None` until the task's node has reported a container.
     pub container_id: Option<String>,
     pub is_running: bool,
+    /// The result of the health check and of the readiness check.
     pub health: Option<ContainerHealth>,
+    /// Whether the spec has a health check. Only then is it certain that the embedded engine has events for `health`.
+    pub has_health_check: bool,
     /// The task's addresses in the networks of the view. A sidecar has those of the task whose network it shares.
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// Set if the restart policy replaces the task whatever its exit code.
     pub restart: Option<StopSettings>,
     /// Set for a task of another node.
     pub remote: Option<RemoteContainer>,
+}
+
+impl ProjectContainer {
+    /// Returns the id that clients of Docker's API see.
+    #[must_use]
+    pub fn api_id(&self) -> Option<String> {
+        self.container_id.as_deref().map(api_container_id)
+    }
 }
 
 /// The properties that Compose gives a container.

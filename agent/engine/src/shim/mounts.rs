@@ -39,7 +39,7 @@ pub(super) fn attach_all(
 ) -> Result<Vec<LateMount>> {
     let files = OWN_FILES.map(|name| Mount {
         source: MountSource::Bind {
-            path: dir.join(name),
+            path: dir.join(&definition.own_files_in).join(name),
             propagation: PRIVATE.to_owned(),
             create: false,
         },

@@ -20,6 +20,8 @@ pub(super) fn write_own_files(definition: &Definition, dir: &Path) -> io::Result
         format!("{}\n", definition.hostname),
         definition.resolv_conf.clone(),
     ];
+    let dir = dir.join(&definition.own_files_in);
+    fs::create_dir_all(&dir)?;
     for (name, content) in OWN_FILES.into_iter().zip(contents) {
         let path = dir.join(name);
         fs::write(&path, content)?;

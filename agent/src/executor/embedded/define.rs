@@ -11,7 +11,7 @@ use muster_engine::{
 use muster_images::{Config, Image};
 use muster_types::{
     assignment::Assignment,
-    container::ContainerSpec,
+    container::{ContainerSpec, api_container_id},
     endpoint,
     engine_options::{EngineOptions, LogDriver},
     network::ethernet_address,
@@ -168,6 +168,8 @@ pub(super) fn definition(
         hosts: hosts(spec, &network, &hostname)?,
         resolv_conf: resolv_conf::text_in_network(assignment)
             .unwrap_or_else(|| resolv_conf::text_of_host(dns, *host_network)),
+        // Tools such as nginx-proxy find the id of their own container in this path, which Docker Engine has too.
+        own_files_in: format!("containers/{}", api_container_id(&id)).into(),
         log: log_limits(log)?,
         ipc_group: assignment.ipc_group().map(|group| group.0.clone()),
         hostname,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use muster_proto::v1::{self, host_engine_client::HostEngineClient};
+use muster_types::container::api_container_id;
 use serde_json::json;
 use tokio::time::sleep;
 use tonic::{Streaming, transport::Channel};
@@ -78,8 +79,9 @@ fn attribute<'a>(event: &'a v1::HostEvent, name: &str) -> &'a str {
 
 pub(super) fn passes(filters: &Filters, event: &v1::HostEvent) -> bool {
     let image = attribute(event, "image");
+    let id = api_container_id(&event.id);
     let is_named =
-        |wanted: &str| event.id.starts_with(wanted) || attribute(event, "name").starts_with(wanted);
+        |wanted: &str| id.starts_with(wanted) || attribute(event, "name").starts_with(wanted);
     let has_prefix = |text: &str, wanted: &str| {
         text.strip_prefix(wanted)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
@@ -95,14 +97,15 @@ pub(super) fn passes(filters: &Filters, event: &v1::HostEvent) -> bool {
 }
 
 pub(super) fn line(event: &v1::HostEvent) -> Bytes {
+    let id = api_container_id(&event.id);
     // Older clients read the first three fields.
     let message = json!({
         "status": event.action,
-        "id": event.id,
+        "id": id,
         "from": attribute(event, "image"),
         "Type": "container",
         "Action": event.action,
-        "Actor": {"ID": event.id, "Attributes": event.attributes},
+        "Actor": {"ID": id, "Attributes": event.attributes},
         "scope": "local",
         "time": event.at / 1_000_000_000,
         "timeNano": event.at,

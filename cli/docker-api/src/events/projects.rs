@@ -167,7 +167,10 @@ fn changes(
         // Compose would have replaced a container for another name or port, and proxies wait for that event.
         let is_new = previous.is_none_or(|previous| {
             let has_moved = container.remote.is_some() && previous.addresses != container.addresses;
-            previous.identity != container.identity || has_moved
+            // The variables of a remote container arrive only once a stack of this node reads them.
+            previous.identity != container.identity
+                || previous.remote != container.remote
+                || has_moved
         });
         if is_new {
             events.push(event("start", *task, container));
@@ -175,7 +178,9 @@ fn changes(
         let health = container.health.unwrap_or(ContainerHealth::Healthy);
         let has_new_health = health != ContainerHealth::Starting
             && previous.is_some_and(|previous| previous.health != container.health);
-        if has_new_health && (container.remote.is_some() || !engine_reports_health) {
+        let is_reported =
+            engine_reports_health && container.remote.is_none() && container.has_health_check;
+        if has_new_health && !is_reported {
             let action = format!("health_status: {}", health.as_str());
             events.push(event(&action, *task, container));
         }
@@ -237,6 +242,30 @@ mod tests {
             ["blog-app-1 die", "blog-app-1 destroy"]
         );
         assert!(actions(&healthy, &healthy).is_empty());
+    }
+
+    #[test]
+    fn only_a_readiness_check_gets_an_event_beside_those_of_the_embedded_engine() {
+        let mut starting = sample_view();
+        let local = starting.containers.get_mut(&LOCAL).expect("a task");
+        local.health = Some(ContainerHealth::Starting);
+        let mut ready = sample_view();
+        assert!(actions(&starting, &ready).is_empty());
+
+        let local = ready.containers.get_mut(&LOCAL).expect("a task");
+        local.has_health_check = false;
+        assert_eq!(
+            actions(&starting, &ready),
+            ["my-web health_status: healthy"]
+        );
+    }
+
+    #[test]
+    fn the_arrival_of_variables_is_a_start() {
+        let mut before = sample_view();
+        let container = before.containers.get_mut(&REMOTE).expect("a task");
+        container.remote.as_mut().expect("another node").env.clear();
+        assert_eq!(actions(&before, &sample_view()), ["blog-app-1 start"]);
     }
 
     #[test]

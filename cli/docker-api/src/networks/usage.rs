@@ -3,6 +3,7 @@
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
+    container::api_container_id,
     id::{NodeId, TaskId},
     network::{Network, ethernet_address},
 };
@@ -36,7 +37,8 @@ pub(super) fn containers(state: &State, network: &Network, node: NodeId) -> Valu
             let container = task
                 .status
                 .container_id
-                .clone()
+                .as_deref()
+                .map(api_container_id)
                 .filter(|_| task.node_id == Some(node))?;
             let name = format!("{}.{}", task.name(), task.id);
             Some((container, shown(task.id, &name, address)))

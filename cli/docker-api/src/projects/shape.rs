@@ -132,8 +132,8 @@ pub(super) fn convert_inspected(view: &ProjectView, shown: &mut Value) {
 /// Gives Compose's names to the `Containers` of a network.
 pub(crate) fn rename_members(view: &ProjectView, members: &mut Value) {
     for container in view.containers.values() {
-        let id = container.container_id.as_deref().unwrap_or_default();
-        if let Some(Value::Object(member)) = members.get_mut(id) {
+        let id = container.api_id().unwrap_or_default();
+        if let Some(Value::Object(member)) = members.get_mut(&id) {
             member.insert("Name".to_owned(), name(container).into());
         }
     }
@@ -147,7 +147,7 @@ pub(super) fn listed_remote(
 ) -> Value {
     let networks = networks(view, container);
     let mut shown = json!({
-        "Id": container.container_id,
+        "Id": container.api_id(),
         "Names": [format!("/{}", name(container))],
         "Image": remote.image,
         "ImageID": "",
@@ -175,7 +175,7 @@ pub(super) fn inspected_remote(
 ) -> Value {
     let networks = networks(view, container);
     let mut shown = json!({
-        "Id": container.container_id,
+        "Id": container.api_id(),
         "Created": value::time(remote.created_at),
         "Path": "",
         "Args": [],

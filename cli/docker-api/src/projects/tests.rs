@@ -43,6 +43,7 @@ fn container(project: &str, service: &str, name: &str, host: u8) -> ProjectConta
         container_id: Some(format!("container-{host}")),
         is_running: true,
         health: Some(ContainerHealth::Healthy),
+        has_health_check: true,
         addresses: BTreeMap::from([(EDGE, Ipv4Addr::new(10, 0, 0, host))]),
         restart: None,
         remote: None,

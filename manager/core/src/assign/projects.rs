@@ -16,8 +16,8 @@ use muster_types::{
     id::{NetworkId, NodeId},
     mount::ApiSocket,
     project_containers::{
-        CONTAINER_NAME_LABEL, ComposeIdentity, ContainerHealth, JoinedNetwork, ProjectContainer,
-        ProjectView, RemoteContainer, SERVICE_KEY_LABEL, StopSettings,
+        CONTAINER_NAME_LABEL, ComposeIdentity, ContainerHealth, IMAGE_HEALTH_LABEL, JoinedNetwork,
+        ProjectContainer, ProjectView, RemoteContainer, SERVICE_KEY_LABEL, StopSettings,
     },
     restart::RestartCondition,
     runs::ServiceRole,
@@ -99,17 +99,22 @@ fn add_remote_tasks(state: &State, node: NodeId, down: &BTreeSet<NodeId>, view: 
             let Some(task_node) = task.node_id.filter(|task_node| *task_node != node) else {
                 continue;
             };
+            // Most tasks of a large cluster share no network with the node, and are not worth describing.
+            let task_addresses = addresses(state, task);
+            if !task_addresses
+                .keys()
+                .any(|id| view.networks.contains_key(id))
+            {
+                continue;
+            }
             let Some(mut container) = describe(state, view, task) else {
                 continue;
             };
-            if container.addresses.is_empty() {
-                continue;
-            }
             let has_env = container.addresses.keys().any(|id| readable.contains(id));
             container.remote = Some(remote(state, task, task_node, has_env));
             // Each node has the first container of a global service.
             container.has_name &= !service.spec.mode.is_global();
-            // The image may have a health check.
+            // An image that the deployment could not read may have a health check.
             if task.status.state == TaskState::Starting {
                 container.health = Some(ContainerHealth::Starting);
             }
@@ -193,7 +198,8 @@ fn describe(state: &State, view: &ProjectView, task: &Task) -> Option<ProjectCon
         service_name: task.service_name.clone(),
         container_id: task.status.container_id.clone(),
         is_running: is_running(task),
-        health: health(task),
+        health: health(state, task),
+        has_health_check: matches!(spec.container.health, HealthPolicy::Check(_)),
         addresses,
         restart: is_always_replaced.then(|| StopSettings {
             signal: spec.container.stop_signal.clone(),
@@ -264,10 +270,24 @@ fn name_holder<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
         })
 }
 
-fn health(task: &Task) -> Option<ContainerHealth> {
+fn has_health_check(state: &State, task: &Task) -> bool {
     let container = &task.template.spec.container;
+    match container.health {
+        HealthPolicy::Check(_) => true,
+        HealthPolicy::Disabled => false,
+        // The label describes the image of the service's current spec.
+        HealthPolicy::FromImage => state.service(task.service_id).is_some_and(|service| {
+            let current = &service.spec.task.container;
+            service.spec.labels.contains_key(IMAGE_HEALTH_LABEL)
+                && current.image == container.image
+                && current.pin == container.pin
+        }),
+    }
+}
+
+fn health(state: &State, task: &Task) -> Option<ContainerHealth> {
     let has_check =
-        matches!(container.health, HealthPolicy::Check(_)) || container.checks.ready.is_some();
+        has_health_check(state, task) || task.template.spec.container.checks.ready.is_some();
     if !has_check || task.status.state.is_final() {
         None
     } else if task.status.state < TaskState::Running {
@@ -385,6 +405,41 @@ mod tests {
             let (id, _) = view.named("shop-web-1").expect("a task with the name");
             assert_eq!(id, TaskId::from_bits(holder));
         }
+    }
+
+    #[test]
+    fn a_health_check_of_the_image_gives_a_container_its_health() {
+        let node = fixture::node(1);
+        for (has_label, state, expected) in [
+            (true, TaskState::Starting, Some(ContainerHealth::Starting)),
+            (true, TaskState::Running, Some(ContainerHealth::Healthy)),
+            (false, TaskState::Starting, None),
+        ] {
+            let mut service = project_service(None);
+            if has_label {
+                let labels = &mut service.spec.labels;
+                labels.insert(IMAGE_HEALTH_LABEL.to_owned(), "true".to_owned());
+            }
+            let mut replica = task(1, &service, 1, &node);
+            replica.status.state = state;
+            let view = view_of(service, &node, vec![replica]);
+            assert_eq!(view.containers[&TaskId::from_bits(1)].health, expected);
+        }
+    }
+
+    #[test]
+    fn the_older_service_keeps_a_container_name() {
+        let node = fixture::node(1);
+        let older = project_service(Some("db"));
+        let mut newer = older.clone();
+        newer.id = fixture::service(2).id;
+        let tasks = [task(1, &newer, 1, &node), task(2, &older, 1, &node)];
+        let (mut state, _) = fixture::cluster([node.clone()], tasks);
+        for service in [older, newer] {
+            state.services.insert(service.id, service.into());
+        }
+        let view = view(&state, node.id, &BTreeSet::new());
+        assert_eq!(view.named("db").map(|(id, _)| id.bits()), Some(2));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The containers of projects in Docker's API, as the docker command and Traefik see them.
+//! The containers of projects in Docker's API, as the docker command and proxies see them, and Traefik's labels.
 
 use muster_lab::require;
 use muster_tests::{binary, busybox, daemon::Engine, engine, laptop::Laptop, shop};
@@ -150,4 +150,129 @@ fn traefik_on_a_worker_reaches_a_project_on_another_node() {
     laptop.cluster[1].restart();
     laptop.until(&script("api 1 inspect blog-far-1; site far.test"));
     laptop.cluster[0].restart();
+}
+
+const NGINX_PROXY: &str = "services:
+  nginx:
+    <<: *app
+    deploy: *on-node
+    volumes: ['/var/run/docker.sock:/tmp/docker.sock:ro']
+    networks: [edge]
+  near:
+    <<: *app
+    image: checked:1
+    deploy: *on-node
+    environment: {VIRTUAL_HOST: near.test}
+    networks: [default, edge]
+networks: {edge: {name: edge}}";
+
+const SITE: &str = "services:
+  far:
+    <<: *app
+    deploy: *on-node
+    command: sh -c 'hostname >/tmp/index.html; exec httpd -f -h /tmp -p 3000'
+    init: true
+    expose: [3000]
+    environment: {VIRTUAL_HOST: far.test}
+    networks: [default, edge]
+networks: {edge: {external: true}}";
+
+/// Defines `generate`, which writes a line `HOST ADDRESS:PORT` for each upstream to `upstreams`, by the rules of
+/// docker-gen and of nginx-proxy's template. `serves HOST SERVICE` requests that upstream from the proxy's container.
+const DOCKER_GEN: &str = r#"
+networks() {
+    api 1 inspect $1 -f '{{range $name, $at := .NetworkSettings.Networks}}{{println $name $at.IPAddress}}{{end}}'
+}
+generate() {
+    admin exec proxy_nginx cat /proc/self/mountinfo >mountinfo
+    self=$(grep -Eom1 'containers/[[:alnum:]]{64}' mountinfo)
+    self=${self#containers/}
+    api 1 ps -aq --no-trunc -f status=running >ids
+    grep -x $self ids
+    networks $self >own
+    api 1 network ls --format '{{.Name}}' | grep -x edge
+    : >upstreams
+    for id in $(cat ids); do
+        is "$(api 1 inspect $id -f '{{.Id}}')" $id
+        host=$(api 1 inspect $id -f '{{range .Config.Env}}{{println .}}{{end}}' | sed -n 's/^VIRTUAL_HOST=//p')
+        [ -n "$host" ] || continue
+        address=$(networks $id | awk 'NR == FNR {own[$1]; next} NF && $1 in own {print $2}' own -)
+        ports=($(api 1 inspect $id -f '{{range $port, $_ := .NetworkSettings.Ports}}{{$port}} {{end}}'))
+        [ ${#ports[@]} = 1 ] || ports=(80)
+        echo "$host $address:${ports%/tcp}" >>upstreams
+    done
+}
+serves() {
+    page=$(admin exec proxy_nginx wget -T 2 -qO- "http://$(sed -n "s/^$1 //p" upstreams)/")
+    is "$page" "$(admin exec $2 hostname)"
+}
+"#;
+
+#[muster_lab::test(full(embedded, docker), lease = 15)]
+fn the_rules_of_nginx_proxy_find_its_own_container_and_upstreams_on_two_nodes() {
+    require!(busybox::present());
+    require!(muster_lab::require::command(&["docker", "--version"]));
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 2, 1);
+    laptop.load_busybox(&["app:1"]);
+    let config = json!({"Healthcheck": {"Test": ["CMD", "true"], "Interval": 1_000_000_000}});
+    let image = busybox::ImageFiles::default().into_image("checked:1", &config);
+    let archive = image.archive("checked:1").expect("an archive");
+    std::fs::write(laptop.home().join("checked.tar"), archive).expect("a file");
+    laptop.ok("for socket in $SOCKET0 $SOCKET1; do muster -H $socket image load checked.tar; done");
+    write_project(&laptop, "proxy", NGINX_PROXY);
+    write_project(&laptop, "site", SITE);
+    laptop.ok(&script("up 1 proxy; up 0 site"));
+    let both_are_served = script(&format!(
+        "{DOCKER_GEN}generate; serves near.test proxy_near; serves far.test site_far"
+    ));
+    laptop.until(&both_are_served);
+    laptop.until(&script(
+        r#"is "$(api 1 inspect proxy-near-1 -f '{{.State.Health.Status}}')" healthy"#,
+    ));
+
+    laptop.ok("admin service restart site_far");
+    laptop.until(&both_are_served);
+}
+
+/// The router has no port, so it gets the exposed one.
+const LABELLED: &str = "services:
+  web:
+    <<: *app
+    expose: [80]
+    labels:
+      - traefik.enable=true
+      - traefik.docker.network=shop_default
+      - traefik.http.routers.web.rule=Host(`web.test`)
+      - traefik.http.routers.web.entrypoints=websecure
+      - traefik.http.routers.web.tls=true
+";
+
+/// A further service for [`LABELLED`], which holds the ports that routes need.
+const OWN_PROXY: &str = "  traefik:
+    <<: *app
+    ports: ['80:80', '443:443']
+    volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']
+";
+
+#[muster_lab::test(full(embedded), release(docker))]
+fn labels_give_routes_once_the_project_has_no_proxy_of_its_own() {
+    require!(busybox::present());
+    require!(muster_lab::require::command(&["curl", "--version"]));
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 2, 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop.write("compose.yml", &format!("{QUICK}\n{LABELLED}{OWN_PROXY}"));
+    laptop.ok("admin up -p shop; admin cluster update --traefik-labels true");
+    let routes = laptop.ok("admin route ls");
+    assert!(!routes.contains("web.test"), "{routes}");
+
+    laptop.write("compose.yml", &format!("{QUICK}\n{LABELLED}"));
+    laptop.fails("admin up -p shop", "to remove it first");
+    let web_task = "admin service ps -q -f desired-state=running shop_web";
+    let task_before = laptop.ok(web_task);
+    laptop.ok("admin up -p shop --remove-orphans");
+    laptop.until(&script(
+        r#"page=$(curl -fskm 5 --connect-to ::$HOST1: https://web.test/)
+        is "$page" "$(admin exec shop_web hostname)""#,
+    ));
+    assert_eq!(laptop.ok(web_task), task_before);
 }

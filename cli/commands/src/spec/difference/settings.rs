@@ -26,7 +26,8 @@ use muster_types::{
         stopped::STOPPED_LABEL,
     },
     project_containers::{
-        CONTAINER_NAME_LABEL, EXPOSE_LABEL, IMAGE_PORTS_LABEL, SERVICE_KEY_LABEL,
+        CONTAINER_NAME_LABEL, EXPOSE_LABEL, IMAGE_HEALTH_LABEL, IMAGE_PORTS_LABEL,
+        SERVICE_KEY_LABEL,
     },
     resources::{Limits, ResourceRequirements, Resources},
     restart::RestartPolicy,
@@ -41,6 +42,7 @@ use muster_types::{
 /// Labels of a service that only repeat other settings.
 const DERIVED_LABELS: &[&str] = &[
     CREATED_LABEL,
+    IMAGE_HEALTH_LABEL,
     IMAGE_LABEL,
     IMAGE_PORTS_LABEL,
     PROJECT_LABEL,

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use hyper::upgrade::OnUpgrade;
 use muster_proto::v1::{self, exec_input, exec_output};
-use muster_types::node::Role;
+use muster_types::{container::api_container_id, node::Role};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -101,7 +101,7 @@ fn shown(command: &Command) -> Value {
         "OpenStdout": described.attach_stdout,
         "OpenStderr": described.attach_stderr,
         "CanRemove": false,
-        "ContainerID": command.container,
+        "ContainerID": api_container_id(&command.container),
         "DetachKeys": "",
         "Pid": 0,
     })

@@ -1,6 +1,7 @@
 //! Containers of this host.
 
 use muster_proto::v1;
+use muster_types::container::api_container_id;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -54,7 +55,7 @@ fn choose<'a>(
         "container",
         name,
         containers.iter(),
-        |container| container.id.clone(),
+        |container| api_container_id(&container.id),
         |container| &container.name,
     );
     let missing = match found {
@@ -142,7 +143,7 @@ pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
         {
             remove_one(api, container.id.clone()).await?;
             bytes += container.size_bytes.unwrap_or_default();
-            removed.push(container.id);
+            removed.push(api_container_id(&container.id));
         }
     }
     response::ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": bytes}))
@@ -157,7 +158,7 @@ fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
             .unwrap_or_default()
             .starts_with(image)
     };
-    filters.passes("id", |id| container.id.starts_with(id))
+    filters.passes("id", |id| api_container_id(&container.id).starts_with(id))
         && filters.passes("status", |status| shape::state(container) == status)
         && filters.passes("exited", |code| exit.as_deref() == Some(code))
         && filters.passes("ancestor", |image| {
@@ -192,6 +193,19 @@ mod tests {
             name: name.to_owned(),
             hostname: hostname.to_owned(),
             ..v1::HostContainer::default()
+        }
+    }
+
+    #[test]
+    fn a_container_has_a_long_id_and_is_also_found_by_that_of_its_task() {
+        let task = muster_types::id::TaskId::from_bits(u128::MAX).to_string();
+        let containers = [container(&task, "web.1", "host")];
+        let shown = shape::listed(&containers[0]);
+        let long_id = shown["Id"].as_str().expect("an id");
+        assert_eq!(long_id.len(), 64);
+        assert_eq!(shape::inspected(&containers[0])["Id"], long_id);
+        for wanted in [long_id, task.as_str(), &long_id[..12]] {
+            assert!(choose(&containers, wanted).is_ok(), "{wanted}");
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::{health::HealthCheck, time::Timestamp};
+use muster_types::{container::api_container_id, health::HealthCheck, time::Timestamp};
 use serde_json::{Map, Value, json};
 
 use crate::{cluster::NO_TIME, value};
@@ -37,7 +37,7 @@ pub(super) fn listed(container: &v1::HostContainer) -> Value {
         shown
     });
     let mut shown = json!({
-        "Id": container.id,
+        "Id": api_container_id(&container.id),
         "Names": [format!("/{}", container.name)],
         "Image": container.image,
         "ImageID": container.image_id,
@@ -81,7 +81,7 @@ pub(super) fn inspected(container: &v1::HostContainer) -> Value {
         }
     }
     let mut shown = json!({
-        "Id": container.id,
+        "Id": api_container_id(&container.id),
         "Created": time(Some(container.created_at)),
         "Path": path,
         "Args": args,

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::stream;
 use muster_proto::v1;
-use muster_types::rfc3339::UtcTime;
+use muster_types::{container::api_container_id, rfc3339::UtcTime};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -97,7 +97,7 @@ fn shown(
         read_at.checked_sub(Duration::from_nanos(passed))
     });
     json!({
-        "id": container.id,
+        "id": api_container_id(&container.id),
         "name": format!("/{}", container.name),
         "read": time(read_at),
         "preread": read_before.map_or_else(|| crate::cluster::NO_TIME.to_owned(), time),
