@@ -27,5 +27,6 @@ mod verdict;
 pub use self::{
     conflict::{Conflict, PlanNote},
     driver::DeploymentDriver,
+    peers::time_for_peers,
     plan::{RollbackRequest, StackPlan, plan_deploy, plan_rollback},
 };

@@ -40,7 +40,7 @@ pub struct StackMove {
 pub enum MoveCause {
     /// `muster stack move`.
     Request,
-    /// A deployment brings tasks back to the home. It moves no data.
+    /// A deployment brings tasks back to the home, or takes some away to make room there. It moves no data.
     Deployment {
         id: Version,
         /// Counts the moves of this deployment, from 1.

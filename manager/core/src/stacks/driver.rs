@@ -32,7 +32,7 @@ use crate::{
     services::progress::Down,
     stacks::release,
     state::State,
-    volumes::operations::stack_moves,
+    volumes::operations::stack_moves::{self, DeploymentHold},
 };
 
 /// Time after which an upload without a deployment is dropped. Its parts follow each other within seconds.
@@ -70,7 +70,7 @@ impl DeploymentDriver {
             .filter(|(_, upload)| upload.updated_at + UPLOAD_TIMEOUT <= cluster.now)
             .map(|(upload, _)| StackCommand::Discard { upload: *upload })
             .collect();
-        let moving = stack_moves::advance(cluster, ids, &mut commands);
+        let holds = stack_moves::advance(cluster, ids, &mut commands);
         let down = plan::down(cluster.liveness);
         let mut active = BTreeSet::new();
         for stack in state.stacks().filter(|stack| stack.is_active()) {
@@ -89,10 +89,11 @@ impl DeploymentDriver {
                     Some(finish_command(state, &down, stack, Some(&failure), ids))
                 }
             };
+            let hold = holds.get(stack.name.as_str()).copied();
             match finished {
-                Some(StackCommand::Finish { failure: None, .. })
-                    if moving.contains(stack.name.as_str()) => {}
+                Some(StackCommand::Finish { failure: None, .. }) if hold.is_some() => {}
                 Some(finish) => commands.push(finish),
+                None if hold == Some(DeploymentHold::Steps) => {}
                 None => self.advance_steps(&view, stack, ids, &mut commands),
             }
         }
@@ -183,7 +184,7 @@ impl DeploymentDriver {
 /// Returns whether the deployment continues after a failure, with the services that do not need the failed one. The
 /// first deployment of a project does, as Compose would. It has nothing to return to, and no clients to protect.
 fn outlasts_failures(stack: &Stack) -> bool {
-    stack.last_deployed().is_none()
+    peers::is_first_start(stack)
         && stack.target().is_some_and(|release| {
             release.on_failure == OnFailure::Rollback && peers::is_project(release)
         })
@@ -319,7 +320,7 @@ fn finish_command(
 }
 
 /// Returns the steps back to the stack before the deployment. There are none if the stack or the failed
-/// service opts out, or if no revision has ever worked: the failed tasks then stay for inspection.
+/// service opts out, or if the stack has never been up: the failed tasks then stay for inspection.
 fn rollback_schedule(
     state: &State,
     down: &Down,
@@ -343,7 +344,7 @@ fn rollback_schedule(
             FailureReason::RolloutPaused | FailureReason::Removed
         )
         || spec.is_some_and(|spec| spec.update.failure_action != FailureAction::Rollback);
-    if opts_out || stack.last_deployed().is_none() {
+    if opts_out || peers::is_first_start(stack) {
         return None;
     }
     let comparison = Comparison {

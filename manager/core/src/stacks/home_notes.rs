@@ -1,7 +1,7 @@
 //! The notes of a plan about the home of a project: its first home, tasks that find no room there, and tasks that
 //! return to it.
 
-use muster_types::{service::Service, show, stack::Stack, task::Task};
+use muster_types::{id::NodeId, service::Service, show, stack::Stack, task::Task};
 
 use crate::{
     cluster::liveness::ClusterView,
@@ -87,7 +87,7 @@ pub(super) fn of(before: ClusterView<'_>, after: &State, name: &str) -> Vec<Home
             tasks: overflowing,
         });
     }
-    notes.extend(rejoining(before.state, stack));
+    notes.extend(rejoining(before.state, stack, home.id));
     notes
 }
 
@@ -97,12 +97,12 @@ pub(super) fn has_rejoining_tasks(view: ClusterView<'_>, name: &str) -> bool {
     stack.is_some_and(|stack| stack_moves::rejoining_tasks(view, stack).is_some())
 }
 
-/// Returns the note on the move that the simulated deployment of `stack` has begun.
-fn rejoining(before: &State, stack: &Stack) -> Option<HomeNote> {
+/// Returns the note on the move to the home that the simulated deployment of `stack` has begun.
+fn rejoining(before: &State, stack: &Stack, home: NodeId) -> Option<HomeNote> {
     let begun = stack
         .latest_move
         .as_ref()
-        .filter(|latest_move| latest_move.id > stack.deployment.id)?;
+        .filter(|latest_move| latest_move.id > stack.deployment.id && latest_move.to == home)?;
     let moved = begun.step.tasks().iter();
     Some(HomeNote::Rejoin {
         node: node_name(before, begun.to),

@@ -16,7 +16,10 @@ use muster_types::{
     task_state::TaskState,
 };
 
-use crate::{services::progress::task::failures_in_a_row, state::State};
+use crate::{
+    services::progress::task::{failures_in_a_row, waits_to_restart},
+    state::State,
+};
 
 /// Time that peers without a health check get to become usable. The first start of a database or of a Java program
 /// takes up to a minute on a small host.
@@ -33,6 +36,56 @@ pub(super) fn is_new(stack: &Stack, name: &str) -> bool {
     let last_deployed = stack.last_deployed();
     let service = last_deployed.and_then(|revision| revision.release.services.get(name));
     service.is_none_or(|service| service.spec.is_only_created())
+}
+
+/// Returns whether the latest deployment starts the stack for the first time.
+///
+/// `muster run` and `muster up --no-start` may have deployed a revision before. That does not count if the deployment
+/// starts a service that was only created, and changes none that serves.
+pub(super) fn is_first_start(stack: &Stack) -> bool {
+    let Some(last_deployed) = stack.last_deployed() else {
+        return true;
+    };
+    let Some(latest) = stack.latest() else {
+        return false;
+    };
+    let before = &last_deployed.release.services;
+    let starts_created_service = latest.release.services.iter().any(|(name, service)| {
+        !service.spec.is_stopped()
+            && before
+                .get(name)
+                .is_some_and(|old| old.spec.is_only_created())
+    });
+    let mut changed = latest.changed.iter().filter_map(|name| before.get(name));
+    starts_created_service
+        && changed.all(|old| old.spec.is_only_created() || old.spec.mode.is_job())
+}
+
+/// Returns how long the deployment in progress lets the service restart after its peers have started. Returns `None` if
+/// the service does not restart, or gets no such time.
+#[must_use]
+pub fn time_for_peers(state: &State, stack: &Stack, service: &Service) -> Option<Duration> {
+    let release = stack.target().filter(|_| !stack.is_rolling_back())?;
+    let is_rolling = service
+        .rollout
+        .as_ref()
+        .is_some_and(|rollout| rollout.state.is_moving());
+    let gets_time = !is_rolling
+        && is_restarting(state, service)
+        && may_wait_for_peers(state, stack, release, service);
+    let deadline = service.spec.update.progress_deadline;
+    let time = if deadline.is_zero() {
+        PEERS_WAIT
+    } else {
+        PEERS_WAIT.min(deadline)
+    };
+    gets_time.then_some(time)
+}
+
+/// Returns whether the service has a task that has not terminated, or that is about to be restarted.
+pub(super) fn is_restarting(state: &State, service: &Service) -> bool {
+    let mut tasks = state.tasks_of_service(service.id);
+    tasks.any(|task| !task.status.state.is_final() || waits_to_restart(task))
 }
 
 /// Returns whether the service may be failing only because another service of `release` is not up yet. That needs a

@@ -25,7 +25,7 @@ use crate::{
     admission::change::{ObjectKind, Operation, PlannedChange},
     command::Schedule,
     plan::IdSource,
-    services::progress::{self, Down, task::waits_to_restart},
+    services::progress::{self, Down},
     stacks::release,
     state::State,
 };
@@ -195,11 +195,10 @@ impl Comparison<'_> {
             let Some(service) = self.state.service_named(&change.name) else {
                 continue;
             };
-            let mut tasks = self.state.tasks_of_service(service.id);
             let is_restarting = change.operation == Operation::Restart
                 && change.before == change.after
                 && service.rollout.is_none()
-                && tasks.any(|task| !task.status.state.is_final() || waits_to_restart(task));
+                && peers::is_restarting(self.state, service);
             if is_restarting && peers::may_wait_for_peers(self.state, stack, self.target, service) {
                 *change =
                     PlannedChange::new(ObjectKind::Service, &change.name, Operation::KeepUnsettled);

@@ -8,6 +8,8 @@
 //! - A task without volumes takes no room that the project's services with volumes still need.
 //! - Outside a deployment or a move, a slot's next task stays with the tasks that ran beside the last one.
 
+pub(crate) mod obstacles;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -15,11 +17,12 @@ use std::{
 };
 
 use muster_types::{
-    home::MoveStep,
-    id::NodeId,
-    node::{Availability, EngineHealth, NodeState},
+    home::{MoveCause, MoveStep},
+    id::{NodeId, ServiceId},
+    node::{Availability, EngineHealth, Node, NodeState},
     pin::ImagePin,
     placement::{Comparison, Constraint, NodeField},
+    resources::Resources,
     rollout::UpdateOrder,
     service::Service,
     stack::Stack,
@@ -30,6 +33,7 @@ use muster_types::{
 
 use super::{
     Placer, StartCondition, filter,
+    footprint::Footprint,
     offer::NodeOffer,
     score::{NodeScore, Reliability},
     seats::{NodeSeats, SeatIndex},
@@ -58,6 +62,8 @@ struct HomeSlot<'s> {
     task_node: Option<NodeId>,
     /// The nodes that have its paths, if only some do.
     nodes_with_paths: Option<BTreeSet<NodeId>>,
+    /// What its tasks hold now, including those that are stopping.
+    footprints: Vec<Footprint>,
 }
 
 /// What a node has of a stack. The derived order is the policy, and the greatest share makes the home. Slots with
@@ -88,6 +94,38 @@ impl HomeSlot<'_> {
     fn lacks_task(&self) -> bool {
         self.is_wanted && self.task_node.is_none()
     }
+
+    /// Returns whether its task can change nodes without any data. A job finishes where it is, and a sidecar follows
+    /// its owner.
+    fn is_free(&self) -> bool {
+        let spec = &self.service.spec;
+        self.is_wanted
+            && self.data_node.is_none()
+            && !spec.mode.is_job()
+            && spec.task.network_owner().is_none()
+    }
+
+    fn held_on(&self, node: NodeId) -> Resources {
+        let footprints = self.footprints.iter();
+        footprints
+            .filter(|footprint| footprint.node == node)
+            .map(|footprint| footprint.template.spec.resources.reservations)
+            .fold(Resources::default(), Resources::saturating_add)
+    }
+
+    /// Returns what the slot has yet to get on the node, for its first task or for a version that reserves more.
+    fn missing_on(&self, node: &Node) -> Resources {
+        let template = &self.service.template;
+        let is_expected = self.is_wanted
+            && self.data_node.is_none_or(|own| own == node.id)
+            && self.task_node.is_none_or(|own| own == node.id)
+            && constraints::check(template, node).is_ok();
+        if !is_expected {
+            return Resources::default();
+        }
+        let reserved = template.spec.resources.reservations;
+        reserved.saturating_sub(self.held_on(node.id))
+    }
 }
 
 /// Returns the stack's home, or `None` if it has neither data nor a task.
@@ -113,12 +151,20 @@ pub(crate) fn successors(
     placer.rank_homes(&pins, application.stack, &slots)
 }
 
-/// Returns the tasks on other nodes that could move to `to` together, without any data. A job finishes where it is,
-/// and a sidecar follows its owner.
+/// Returns the tasks on other nodes that could move to `to` together, without any data.
 pub(crate) fn movable_tasks<'a>(
     view: ClusterView<'a>,
     application: &Application<'_>,
     to: NodeId,
+) -> Vec<&'a Task> {
+    movable_tasks_among(view, application, to, |_, _| true)
+}
+
+fn movable_tasks_among<'a>(
+    view: ClusterView<'a>,
+    application: &Application<'_>,
+    to: NodeId,
+    is_candidate: impl Fn(ServiceId, Slot) -> bool,
 ) -> Vec<&'a Task> {
     let state = view.state;
     let mut placer = Placer::new(state, view.liveness, view.now);
@@ -129,10 +175,8 @@ pub(crate) fn movable_tasks<'a>(
         let service = home_slot.service;
         let slot = home_slot.slot;
         let is_away = home_slot.task_node.is_some_and(|node| node != to);
-        let is_free = home_slot.data_node.is_none()
-            && !service.spec.mode.is_job()
-            && service.spec.task.network_owner().is_none();
-        if !(home_slot.is_wanted && is_away && is_free && home_slot.has_paths_on(to)) {
+        let may_move = is_away && home_slot.is_free() && home_slot.has_paths_on(to);
+        if !(may_move && is_candidate(service.id, slot)) {
             continue;
         }
         let active: Vec<&Task> = state
@@ -185,6 +229,12 @@ fn largest_share(slots: &[HomeSlot<'_>]) -> Option<(NodeId, NodeShare)> {
 fn established_home(slots: &[HomeSlot<'_>]) -> Option<NodeId> {
     let (node, share) = largest_share(slots)?;
     (share.data > 0 || share.unconstrained_tasks > 0).then_some(node)
+}
+
+/// Returns the home if it has data.
+fn data_home(slots: &[HomeSlot<'_>]) -> Option<NodeId> {
+    let (node, share) = largest_share(slots)?;
+    (share.data > 0).then_some(node)
 }
 
 fn is_unseen_node(waiting: &WaitingOn) -> bool {
@@ -262,9 +312,13 @@ impl<'a> Placer<'a> {
     ) -> Vec<NodeId> {
         let mut nodes = Vec::new();
         if let Some(latest_move) = &stack.latest_move
-            && matches!(latest_move.step, MoveStep::Tasks(_))
+            && let MoveStep::Tasks(tasks) = &latest_move.step
         {
-            nodes.push(latest_move.to);
+            let mut tasks = tasks.iter();
+            let is_moved = tasks.any(|moved| moved.service == service.id && moved.slot == slot);
+            if is_moved || latest_move.cause == MoveCause::Request {
+                nodes.push(latest_move.to);
+            }
         }
         if !stack.is_active() && !service.spec.mode.is_job() {
             let last_node = self
@@ -281,9 +335,25 @@ impl<'a> Placer<'a> {
         let pins_first_volume = crate::volumes::pins_volumes(&service.template, &service.spec)
             && slots.iter().all(|other| other.data_node.is_none());
         if !pins_first_volume {
-            nodes.extend(established_home(slots));
+            nodes.extend(established_home(slots).or_else(|| self.former_home(stack, slots)));
         }
         nodes
+    }
+
+    /// Returns the node of the latest task, or the target of a later move. It stands for the home while a project
+    /// without data is stopped or restarts, so its host ports keep their address.
+    fn former_home(&self, stack: &Stack, slots: &[HomeSlot<'_>]) -> Option<NodeId> {
+        let of_tasks = slots
+            .iter()
+            .filter(|slot| slot.service.spec.task.placement.constraints.is_empty())
+            .flat_map(|slot| self.state.tasks_of_slot(slot.service.id, slot.slot))
+            .filter_map(|task| Some((task.created_at, task.node_id?)));
+        let of_move = stack
+            .latest_move
+            .as_ref()
+            .filter(|latest| latest.cause == MoveCause::Request && latest.step == MoveStep::Done)
+            .map(|latest| (latest.step_at, latest.to));
+        of_tasks.chain(of_move).max().map(|(_, node)| node)
     }
 
     /// Returns another node for a task that may run anywhere, if it would take room that the home's slots still need.
@@ -350,9 +420,9 @@ impl<'a> Placer<'a> {
                 let data_node = located
                     .map(|(_, node)| node)
                     .or_else(|| pins.locate_sidecars(service, slot).map(|(_, node)| node));
-                let task_node = self
-                    .footprints_of(service.id, slot)
-                    .into_iter()
+                let footprints = self.footprints_of(service.id, slot);
+                let task_node = footprints
+                    .iter()
                     .rfind(|footprint| footprint.active && self.keeps_tasks(footprint.node))
                     .map(|footprint| footprint.node);
                 let candidates = pins.candidates(service, &service.template, slot);
@@ -364,6 +434,7 @@ impl<'a> Placer<'a> {
                     data_node,
                     task_node,
                     nodes_with_paths: candidates.map(|candidates| candidates.nodes),
+                    footprints,
                 });
             }
         }
@@ -428,11 +499,16 @@ impl<'a> Placer<'a> {
         if homes::has_volumes(&service.spec) {
             return Arc::clone(template);
         }
-        let with_volumes = slots.iter().filter(|slot| slot.has_volumes);
+        // A new volume begins beside the others.
+        let home = data_home(slots);
+        let with_volumes = slots
+            .iter()
+            .filter(|slot| slot.has_volumes)
+            .filter(|slot| slot.data_node.or(home).is_none_or(|own| own == node));
         self.with_room_for(with_volumes, template, node)
     }
 
-    /// Adds to the template's reservations those of the slots that have yet to get a task on the node.
+    /// Adds to the template's reservations what the slots have yet to get on the node.
     fn with_room_for<'r, 's: 'r>(
         &self,
         slots: impl Iterator<Item = &'r HomeSlot<'s>>,
@@ -442,14 +518,9 @@ impl<'a> Placer<'a> {
         let Some(row) = self.state.node(node) else {
             return Arc::clone(template);
         };
-        let expected = slots.filter(|slot| {
-            slot.lacks_task()
-                && slot.data_node.is_none_or(|data_node| data_node == node)
-                && constraints::check(&slot.service.template, row).is_ok()
-        });
         let mut total = template.spec.resources.reservations;
-        for slot in expected {
-            let reserved = slot.service.template.spec.resources.reservations;
+        for slot in slots {
+            let reserved = slot.missing_on(row);
             // A task takes nothing of a resource that it does not reserve.
             if total.nano_cpus > 0 {
                 total.nano_cpus = total.nano_cpus.saturating_add(reserved.nano_cpus);

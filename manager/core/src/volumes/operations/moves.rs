@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - The volumes that one slot mounts on one node move together.
-//! - A drain moves the volumes of a stack's home together, if any node takes them all.
+//! - A drain moves the volumes of a project's home together or not at all. Those of another stack's home part only if
+//!   no node takes them all.
 //! - A target must take the volumes together with all their tasks.
 //! - Drains begin a move only while no other move is active.
 
@@ -512,7 +513,7 @@ fn drained_group<'a>(
         }
     }
     let whole = VolumeGroup::of_all(state, names);
-    if whole.targets(view).is_ok() {
+    if homes::is_project(application.stack) || whole.targets(view).is_ok() {
         (whole, preferred)
     } else {
         (group, preferred)
@@ -558,10 +559,13 @@ fn drain_move(
             .count()
     };
     let mut targets = group.targets(view).map_err(|error| {
-        (
-            ProgressState::Stuck,
-            format!("{error}, or drain with --keep-volumes"),
-        )
+        let mut reason = format!("{error}, or drain with --keep-volumes");
+        if group.names.len() > VolumeGroup::of(state, name).names.len() {
+            reason.push_str(
+                "; a drain moves the volumes of a project together, and `muster volume move` separates them",
+            );
+        }
+        (ProgressState::Stuck, reason)
     })?;
     targets.sort_by_cached_key(|to| preferred.iter().position(|node| node == to));
     let to = targets

@@ -1,5 +1,5 @@
 //! Decides the commands that take a stack to one node: for `muster stack move`, and for a deployment that finds tasks
-//! away from the home.
+//! away from the home. A deployment also moves tasks off a full home, if services with volumes need their room.
 //!
 //! A move first takes the volumes along, with one operation for each node that has some. Then it lists the other tasks,
 //! and the planner migrates them. The steps are in the stack's row, so any leader continues them.
@@ -28,7 +28,10 @@ use crate::{
     cluster::liveness::ClusterView,
     command::{HomeCommand, StackCommand},
     formats::LOG_FORMAT,
-    plan::{IdSource, schedule::home},
+    plan::{
+        IdSource,
+        schedule::home::{self, obstacles},
+    },
     rejection::OperationError,
     services::{members, progress},
     state::{OperationKind, OperationSpec, State},
@@ -72,8 +75,26 @@ pub enum StackMoveError {
          another node"
     )]
     NothingFits { stack: String, node: String },
+    #[error(
+        "service {service} would stay behind, because node {node} {reason}; change that, choose another node, or \
+         let the service run apart with `x-muster: {{spread: true}}`"
+    )]
+    Stranded {
+        service: String,
+        node: String,
+        reason: String,
+    },
     #[error(transparent)]
     Volume(#[from] OperationError),
+}
+
+/// The part of a deployment that waits for its move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeploymentHold {
+    /// The steps need the room that the move frees.
+    Steps,
+    /// The steps continue, but the deployment does not succeed yet.
+    Success,
 }
 
 /// Returns the command that begins a move on request, after it has checked everything that is known in advance.
@@ -95,6 +116,13 @@ pub fn begin(
         return Err(StackMoveError::Moving(stack.name.clone()));
     }
     check_available(view, to)?;
+    if let Some((service, reason)) = obstacles::stranded_service(view, &application, to) {
+        return Err(StackMoveError::Stranded {
+            service,
+            node: node_name(state, to),
+            reason,
+        });
+    }
 
     // Constraints may keep data on a third node, but nothing may stay behind at the home.
     let present_home = home::node(view, &application);
@@ -137,30 +165,56 @@ pub fn is_any_active(state: &State) -> bool {
     state.stacks().any(|stack| active_move(stack).is_some())
 }
 
-/// Adds the next command of each stack. Returns the stacks whose deployments must not finish yet.
+/// Adds the next command of each stack. Returns the stacks whose deployments wait for a move.
 pub fn advance<'a>(
     view: ClusterView<'a>,
     ids: &mut dyn IdSource,
     commands: &mut Vec<StackCommand>,
-) -> BTreeSet<&'a str> {
-    let mut unfinished = BTreeSet::new();
+) -> BTreeMap<&'a str, DeploymentHold> {
+    let mut holds = BTreeMap::new();
     for stack in view.state.stacks() {
         let command = next(view, stack, ids);
-        let is_rejoining =
-            active_move(stack).is_some_and(|active| active.cause != MoveCause::Request);
-        let begins_move = matches!(
-            command,
-            Some(StackCommand::Home {
-                command: HomeCommand::BeginMove { .. },
-                ..
-            })
-        );
-        if begins_move || is_rejoining {
-            unfinished.insert(stack.name.as_str());
+        let mut target = active_move(stack)
+            .filter(|active| active.cause != MoveCause::Request)
+            .map(|active| active.to);
+        if let Some(StackCommand::Home {
+            command: HomeCommand::BeginMove { to, .. },
+            ..
+        }) = &command
+        {
+            target = Some(*to);
+        }
+        if let Some(to) = target {
+            let hold = if leads_away_from_data(view.state, stack, to) {
+                DeploymentHold::Steps
+            } else {
+                DeploymentHold::Success
+            };
+            holds.insert(stack.name.as_str(), hold);
         }
         commands.extend(command);
     }
-    unfinished
+    holds
+}
+
+/// Returns why the latest deployment has not brought its tasks back to the home, if some are still away.
+#[must_use]
+pub fn rejoin_failure<'a>(state: &State, stack: &'a Stack) -> Option<&'a str> {
+    let latest_move = stack.latest_move.as_ref()?;
+    let MoveStep::Failed(reason) = &latest_move.step else {
+        return None;
+    };
+    let to = latest_move.to;
+    let has_failed = matches!(latest_move.cause, MoveCause::Deployment { id, .. } if id == stack.deployment.id)
+        && !leads_away_from_data(state, stack, to)
+        && !tasks_elsewhere(state, &Application::of(state, stack), to).is_empty();
+    has_failed.then_some(reason.as_str())
+}
+
+/// Returns whether the stack has volumes, and none on this node. A deployment moves tasks there only to make room.
+fn leads_away_from_data(state: &State, stack: &Stack, to: NodeId) -> bool {
+    let volumes = Application::of(state, stack).volumes(state);
+    !volumes.is_empty() && volumes.values().all(|node| *node != to)
 }
 
 /// Returns the next command of the stack's move, or the first one of a move that its deployment needs.
@@ -313,10 +367,11 @@ fn has_left(state: &State, task: &Task, home: NodeId) -> bool {
     })
 }
 
-/// Returns the command with which a deployment in progress brings tasks back, or records that none is away.
+/// Returns the command with which a deployment in progress makes room at the home, brings tasks back, or records that
+/// none is away.
 #[must_use]
 pub fn of_deployment(view: ClusterView<'_>, stack: &Stack) -> Option<StackCommand> {
-    if !stack.is_active() || !may_rejoin(view.state, stack) {
+    if !stack.is_active() || !may_rejoin(view.state, stack) || active_move(stack).is_some() {
         return None;
     }
     let id = stack.deployment.id;
@@ -330,7 +385,10 @@ pub fn of_deployment(view: ClusterView<'_>, stack: &Stack) -> Option<StackComman
         }
         rounds = round;
     }
-    if let Some((to, tasks)) = rejoining_tasks(view, stack) {
+    let application = Application::of(view.state, stack);
+    let moved =
+        obstacles::crowding_tasks(view, &application).or_else(|| rejoining_tasks(view, stack));
+    if let Some((to, tasks)) = moved {
         let round = rounds + 1;
         let begin = HomeCommand::BeginMove {
             to,
@@ -342,7 +400,6 @@ pub fn of_deployment(view: ClusterView<'_>, stack: &Stack) -> Option<StackComman
     if stack.was_together {
         return None;
     }
-    let application = Application::of(view.state, stack);
     let is_together = home::node(view, &application).is_none_or(|node| {
         check_available(view, node).is_ok() && apart_from(view, &application, node).is_empty()
     });
@@ -449,7 +506,20 @@ fn after_tasks(view: ClusterView<'_>, stack: &Stack, active: &StackMove) -> Opti
             .filter(move |task| task.id != moved.task && task.is_active())
     });
     let awaited = awaited_tasks(state, stack, active);
+    let is_overdue = active.step_at + TASKS_TIMEOUT <= view.now;
     let Some(first_awaited) = awaited.first() else {
+        // The room of the old tasks is free only when they have stopped.
+        let mut old_tasks = active
+            .step
+            .tasks()
+            .iter()
+            .filter_map(|moved| state.task(moved.task));
+        if !is_overdue
+            && leads_away_from_data(state, stack, active.to)
+            && old_tasks.any(Task::holds_resources)
+        {
+            return None;
+        }
         // An operation returns to its source if the target turns out to lack the data.
         let left_behind = movable_volumes(state, &Application::of(state, stack), active.to);
         if active.cause == MoveCause::Request
@@ -471,7 +541,6 @@ fn after_tasks(view: ClusterView<'_>, stack: &Stack, active: &StackMove) -> Opti
     };
     let failing = successors
         .find(|task| active.cause != MoveCause::Request && task.restarts.failures >= FAILURES_MAX);
-    let is_overdue = active.step_at + TASKS_TIMEOUT <= view.now;
     let task = failing.or(is_overdue.then_some(*first_awaited))?;
     Some(MoveStep::Failed(format!(
         "task {} does not run on node {}; `muster service ps {}` shows why",

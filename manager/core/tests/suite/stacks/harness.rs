@@ -89,6 +89,8 @@ pub(crate) fn service(line: &str) -> ReleaseService {
         } else if let Some(name) = word.strip_prefix("started=") {
             service.depends_on.push(name.to_owned());
             service.only_started.push(name.to_owned());
+        } else if word == "only-created" {
+            service.spec.create_only();
         } else {
             spec::set(&mut service.spec, word);
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::stacks::time_for_peers;
 use muster_types::stack::{FailureReason, RevisionStatus};
 
 use super::harness::{StackFile, StackWorld};
@@ -110,6 +111,32 @@ fn a_failure_in_the_first_deployment_holds_back_only_its_dependants() {
     assert_eq!(world.deploy(&file), RevisionStatus::Failed);
     assert!(exists(&world, "app"));
     assert!(!exists(&world, "report") && !exists(&world, "mail"));
+}
+
+#[test]
+fn a_single_run_does_not_count_as_the_first_deployment() {
+    let mut world = StackWorld::new();
+    let for_run = StackFile::new(&["db lenient=1", "app lenient=1 only-created"]);
+    assert_eq!(world.deploy(&for_run), RevisionStatus::Deployed);
+    let file = StackFile::new(&[
+        "db lenient=1",
+        "app lenient=1",
+        "tool lenient=1 image=broken restart=none",
+    ]);
+    assert_eq!(world.deploy(&file), RevisionStatus::Failed);
+    assert_eq!(world.running().len(), 2);
+}
+
+#[test]
+fn the_time_for_peers_is_known_while_a_new_service_restarts() {
+    let mut world = StackWorld::new();
+    let file = StackFile::new(&["db lenient=1", "app lenient=1 image=broken"]);
+    let plan = world.plan(&file).expect("a plan");
+    world.begin(plan);
+    world.run_for(Duration::from_secs(20));
+    let time_of = |name: &str| time_for_peers(&world.world.state, world.row(), world.service(name));
+    assert_eq!(time_of("app"), Some(Duration::from_secs(90)));
+    assert_eq!(time_of("db"), None);
 }
 
 #[test]
