@@ -27,6 +27,7 @@ use muster_types::{
     runs::HookState,
     service::Service,
     task::{Slot, Task},
+    task_state::TaskState,
     time::Timestamp,
     version::Version,
 };
@@ -80,6 +81,13 @@ fn awaits_hook(service: &Service) -> bool {
     service.hook() == Some(&HookState::Pending) && !service.is_dormant()
 }
 
+/// Returns whether a task that is about to stop still runs, and its slot has a next task that does not.
+fn precedes_successor(state: &State, task: &Task) -> bool {
+    let mut of_slot = state.tasks_of_slot(task.service_id, task.slot);
+    task.status.state == TaskState::Running
+        && of_slot.any(|next| next.is_active() && next.status.state != TaskState::Running)
+}
+
 /// A cluster that exists only in memory.
 #[derive(Debug)]
 pub struct Simulation {
@@ -102,6 +110,8 @@ pub struct Simulation {
     hooks: BTreeMap<ServiceId, ServiceId>,
     /// Those of the first state. The tasks of later ones are new in any case.
     sidecars: agents::Sidecars,
+    /// Services in which a running task has stopped before its successor ran.
+    stopped_first: BTreeSet<String>,
     work_left: usize,
     is_partial: bool,
 }
@@ -128,6 +138,7 @@ impl Simulation {
             changed_services: BTreeSet::new(),
             completed: BTreeMap::new(),
             hooks: BTreeMap::new(),
+            stopped_first: BTreeSet::new(),
             work_left: WORK_MAX,
             is_partial: false,
         }
@@ -142,6 +153,12 @@ impl Simulation {
     #[must_use]
     pub fn is_partial(&self) -> bool {
         self.is_partial
+    }
+
+    /// Returns the names of the services in which a running task has stopped before its successor ran.
+    #[must_use]
+    pub fn stopped_first(&self) -> &BTreeSet<String> {
+        &self.stopped_first
     }
 
     /// Returns the cluster before the commands.
@@ -366,6 +383,12 @@ impl Simulation {
             {
                 let slot = (task.service_id, task.slot);
                 self.completed.insert(slot, task.clone());
+            }
+            if report.status.state == TaskState::Shutdown
+                && let Some(task) = self.state.task(report.task_id)
+                && precedes_successor(&self.state, task)
+            {
+                self.stopped_first.insert(task.service_name.clone());
             }
         }
         agents::stop_sidecars(&self.state, &self.sidecars, &mut reports);

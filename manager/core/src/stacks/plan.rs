@@ -52,6 +52,8 @@ pub struct RollbackRequest {
 pub struct StackPlan {
     pub change: Change,
     pub tasks: Preview,
+    /// The services in which an old task stops before its successor runs. A full node can cause that, too.
+    pub stopped_first: BTreeSet<String>,
     /// The simulated state after the deployment.
     pub result: Option<Box<State>>,
     pub notes: Vec<PlanNote>,
@@ -420,6 +422,11 @@ fn build_plan(
         let about_home = home_notes::of(view, after, stack);
         notes.extend(about_home.into_iter().map(PlanNote::Home));
     }
+    let stopped_first = simulation
+        .as_ref()
+        .map(Simulation::stopped_first)
+        .cloned()
+        .unwrap_or_default();
     let tasks = simulation.map(Simulation::finish).unwrap_or_default();
     let before = service_specs(current);
     let after = service_specs(comparison.target);
@@ -431,6 +438,7 @@ fn build_plan(
             new_networks,
         },
         tasks,
+        stopped_first,
         result,
         notes,
         data_effects: effects::of_change(state, &before, &after, comparison.is_rollback),

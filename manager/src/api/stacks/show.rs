@@ -7,8 +7,9 @@ use muster_core::{
     admission::change::{ObjectKind, Operation, PlannedChange},
     images,
     services::{progress, progress::Down, runs},
-    stacks::StackPlan,
+    stacks::{StackPlan, time_for_peers},
     state::State,
+    volumes::operations::stack_moves,
 };
 use muster_proto::v1::{
     self, stack_change,
@@ -34,7 +35,7 @@ use crate::api::handling::changes::data_warnings;
 pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
     let objects = plan.change.objects.iter();
     v1::StackPlan {
-        changes: objects.map(|object| change(state, object)).collect(),
+        changes: objects.map(|object| change(state, plan, object)).collect(),
         tasks: Some((&plan.tasks).into()),
         notes: plan.notes.iter().map(ToString::to_string).collect(),
         warnings: data_warnings(state, &plan.data_effects)
@@ -56,7 +57,7 @@ fn kind(kind: ObjectKind) -> i32 {
     .into()
 }
 
-fn change(state: &State, change: &PlannedChange) -> v1::StackChange {
+fn change(state: &State, plan: &StackPlan, change: &PlannedChange) -> v1::StackChange {
     let operation = match change.operation {
         Operation::Create => stack_change::Operation::Create,
         Operation::Update => stack_change::Operation::Update,
@@ -75,6 +76,8 @@ fn change(state: &State, change: &PlannedChange) -> v1::StackChange {
     let after = change.after.as_deref().filter(has_other_image);
     v1::StackChange {
         image_pushed_at: after.and_then(|after| pushed_at(state, after)),
+        stops_first: change.kind == ObjectKind::Service
+            && plan.stopped_first.contains(&change.name),
         kind: kind(change.kind),
         name: change.name.clone(),
         operation: operation.into(),
@@ -187,11 +190,13 @@ pub(super) fn progress(
     let deployment = latest.map(|stack| &stack.deployment);
     v1::WatchStackResponse {
         revision: stack.and_then(|stack| stack.revision(number)).map(revision),
-        steps: deployment
-            .iter()
-            .flat_map(|deployment| &deployment.steps)
-            .map(|stored| step(state, down, stored))
-            .collect(),
+        steps: latest
+            .map(|stack| steps(state, down, stack))
+            .unwrap_or_default(),
+        rejoin_failure: latest
+            .and_then(|stack| stack_moves::rejoin_failure(state, stack))
+            .unwrap_or_default()
+            .to_owned(),
         skipped_jobs: deployment
             .map(|deployment| deployment.skipped_jobs.clone())
             .unwrap_or_default(),
@@ -203,7 +208,14 @@ pub(super) fn is_finished(response: &v1::WatchStackResponse) -> bool {
     !matches!(status, Some(Status::Deploying | Status::RollingBack))
 }
 
-fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
+fn steps(state: &State, down: &Down, stack: &Stack) -> Vec<v1::StackStep> {
+    let steps = stack.deployment.steps.iter();
+    steps
+        .map(|stored| step(state, down, stack, stored))
+        .collect()
+}
+
+fn step(state: &State, down: &Down, stack: &Stack, step: &DeploymentStep) -> v1::StackStep {
     use stack_step::{Action, State as WireState};
     let (object, action) = match step.action {
         StepAction::PutService | StepAction::RestartService | StepAction::RepinService => {
@@ -248,6 +260,16 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
         shown.awaits_before_update =
             is_running && matches!(service.hook(), Some(HookState::Pending));
         shown.obstacle = summary.obstacle.map(obstacle).unwrap_or_default();
+        if is_running
+            && summary.obstacle.is_some()
+            && let Some(time) = time_for_peers(state, stack, service)
+        {
+            shown.obstacle = format!(
+                "{}; it keeps trying until {} seconds after the other services have started",
+                shown.obstacle,
+                time.as_secs()
+            );
+        }
         shown.rollout = service
             .rollout
             .as_deref()

@@ -20,7 +20,7 @@ use muster_types::{
     id::NodeId,
     mount::{Mount, MountSource, VolumeOptions},
     node::{Availability, NodeSpec, NodeState},
-    service::STACK_LABEL,
+    service::{STACK_LABEL, ServiceSpec},
     stack::{ReleaseService, RevisionStatus, Stack},
     task::{Slot, Task},
     task_state::TaskState,
@@ -29,6 +29,7 @@ use muster_types::{
 use super::harness;
 use crate::{
     operations::{OperationIds, view},
+    stopped::edit,
     world::{START, World, node_id},
 };
 
@@ -135,6 +136,20 @@ impl Cluster {
             .map_err(|error| error.to_string())?;
         self.commit(Command::Stack(command));
         Ok(())
+    }
+
+    fn drain_first_node(&mut self) {
+        let node = self.world.state.node(node_id(1)).expect("a node");
+        let drain = OperationCommand::Drain {
+            id: node.id,
+            version: node.version,
+            spec: NodeSpec {
+                availability: Availability::Drain,
+                ..node.spec.clone()
+            },
+            keeps_volumes: false,
+        };
+        self.commit(drain.into());
     }
 
     fn commit(&mut self, command: Command) {
@@ -300,7 +315,11 @@ fn services_without_volumes_overflow_and_leave_room_for_the_others() {
 fn an_update_without_room_for_two_tasks_stays_at_the_home() {
     let mut cluster = Cluster::new();
     cluster.up("shop", &["db pinned=data", "web reserve-gib=5"]);
-    cluster.up("shop", &["db pinned=data", "web reserve-gib=5 image=v2"]);
+    let smaller = cluster.plan("shop", &["db pinned=data", "web reserve-gib=1"]);
+    assert!(smaller.stopped_first.is_empty());
+    let update = ["db pinned=data", "web reserve-gib=5 image=v2"];
+    assert!(cluster.plan("shop", &update).stopped_first.contains("web"));
+    cluster.up("shop", &update);
     assert_eq!(cluster.nodes_of(&["db", "web"]), [1]);
     assert_eq!(cluster.stack("shop").latest_move, None);
 }
@@ -356,17 +375,7 @@ fn a_move_that_cannot_take_the_data_along_leaves_the_project_whole() {
 #[test]
 fn a_drain_moves_a_project_to_one_node() {
     let mut cluster = Cluster::with_shop();
-    let node = cluster.world.state.node(node_id(1)).expect("a node");
-    let drain = OperationCommand::Drain {
-        id: node.id,
-        version: node.version,
-        spec: NodeSpec {
-            availability: Availability::Drain,
-            ..node.spec.clone()
-        },
-        keeps_volumes: false,
-    };
-    cluster.commit(drain.into());
+    cluster.drain_first_node();
     cluster.settle();
     assert_eq!(cluster.nodes_of(&["db", "files", "cache", "web"]), [2]);
     assert_eq!(cluster.volume_nodes(), [2]);
@@ -410,4 +419,116 @@ fn stack_deploy_keeps_only_the_volumes_of_single_replicas_together() {
     assert_eq!(cluster.nodes_of(&["db", "files"]), [1]);
     assert_ne!(cluster.nodes_of(&["web"]), [1]);
     assert_eq!(cluster.nodes_of(&["members"]), [1, 2, 3]);
+}
+
+#[test]
+fn services_without_volumes_make_room_when_those_with_volumes_need_more() {
+    for file in [
+        &["db pinned=data reserve-gib=5", "web reserve-gib=4"][..],
+        &[
+            "db pinned=data reserve-gib=2",
+            "files pinned=uploads reserve-gib=4",
+            "web reserve-gib=4",
+        ],
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.up(
+            "shop",
+            &["db pinned=data reserve-gib=2", "web reserve-gib=4"],
+        );
+        assert_eq!(cluster.nodes_of(&["db", "web"]), [1]);
+        let notes = cluster.up("shop", file);
+        assert!(
+            notes.contains("other nodes run web.1") && !notes.contains("rejoin"),
+            "{notes}"
+        );
+        assert_eq!(cluster.volume_nodes(), [1]);
+        assert_ne!(cluster.nodes_of(&["web"]), [1]);
+        assert!(cluster.plan("shop", file).begin.is_none());
+    }
+}
+
+#[test]
+fn a_deployment_reports_that_its_tasks_have_not_rejoined() {
+    let mut cluster = Cluster::with_shop();
+    cluster.world.set_liveness(node_id(1), NodeState::Down);
+    cluster.settle();
+    cluster.world.reconnect(node_id(1));
+    cluster.settle();
+    cluster.begin("shop", SHOP);
+    cluster.tick();
+    cluster.world.set_liveness(node_id(1), NodeState::Down);
+    cluster.settle();
+    let failure = stack_moves::rejoin_failure(&cluster.world.state, cluster.stack("shop"));
+    assert!(
+        failure.is_some_and(|reason| reason.contains("node n1")),
+        "{failure:?}"
+    );
+
+    cluster.world.reconnect(node_id(1));
+    cluster.settle();
+    cluster.up("shop", SHOP);
+    let failure = stack_moves::rejoin_failure(&cluster.world.state, cluster.stack("shop"));
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_drain_leaves_a_project_whole_if_no_node_takes_all_its_volumes() {
+    let mut cluster = Cluster::new();
+    cluster.up(
+        "shop",
+        &[
+            "db pinned=data avoid=n2",
+            "files pinned=uploads avoid=n3",
+            "web",
+        ],
+    );
+    cluster.drain_first_node();
+    cluster.settle();
+    assert_eq!(cluster.nodes_of(&["db", "files", "web"]), [1]);
+    let reasons = moves::stuck(view(&cluster.world), node_id(1)).join("\n");
+    assert!(
+        reasons.contains("volumes of a project together"),
+        "{reasons}"
+    );
+}
+
+#[test]
+fn a_move_is_rejected_if_a_host_port_would_keep_a_service_behind() {
+    let mut cluster = Cluster::new();
+    cluster.up("shop", &["db pinned=data", "proxy host-port=80"]);
+    cluster.up("blog", &["front host-port=80"]);
+    assert_eq!(cluster.nodes_of(&["front"]), [2]);
+    let error = cluster.move_shop(2).expect_err("a rejection");
+    assert!(error.contains("service proxy would stay behind"), "{error}");
+    cluster.move_shop(3).expect("a move");
+}
+
+#[test]
+fn stopped_services_start_where_their_project_has_moved() {
+    for line in ["app pinned=data", "app"] {
+        let mut cluster = Cluster::new();
+        cluster.up("shop", &[line]);
+        edit(&mut cluster.world, "app", ServiceSpec::stop);
+        cluster.settle();
+        cluster.move_shop(3).expect("a move");
+        cluster.settle();
+        assert_eq!(*cluster.move_step(), MoveStep::Done);
+        edit(&mut cluster.world, "app", ServiceSpec::start);
+        cluster.settle();
+        assert_eq!(cluster.nodes_of(&["app"]), [3], "{line}");
+    }
+}
+
+#[test]
+fn a_project_without_data_starts_again_at_its_home() {
+    let mut cluster = Cluster::new();
+    cluster.up("shop", &["proxy host-port=80"]);
+    edit(&mut cluster.world, "proxy", ServiceSpec::stop);
+    cluster.settle();
+    cluster.up("blog", &["front"]);
+    assert_eq!(cluster.nodes_of(&["front"]), [1]);
+    cluster.up("shop", &["proxy host-port=80"]);
+    cluster.up("shop", &["proxy host-port=80 image=v2"]);
+    assert_eq!(cluster.nodes_of(&["proxy"]), [1]);
 }

@@ -57,11 +57,13 @@ impl fmt::Display for ClientEffect {
     }
 }
 
-/// Returns the effects of a change that replaces this number of tasks.
+/// Returns the effects of a change that replaces this number of tasks. `stops_first` is what the managers' simulation
+/// has found.
 pub(super) fn effects(
     before: &ServiceSpec,
     after: &ServiceSpec,
     replaced_tasks: usize,
+    stops_first: bool,
 ) -> Vec<ClientEffect> {
     if after.mode.is_job() {
         return Vec::new();
@@ -70,7 +72,7 @@ pub(super) fn effects(
     if has_no_tasks(after) && !has_no_tasks(before) {
         effects.push(ClientEffect::Stop);
     } else if replaced_tasks > 0 {
-        effects.push(of_rollout(before, after, replaced_tasks));
+        effects.push(of_rollout(before, after, replaced_tasks, stops_first));
     }
     for port in &before.endpoint.ports {
         let mut new_ports = after.endpoint.ports.iter();
@@ -94,12 +96,25 @@ fn has_no_tasks(spec: &ServiceSpec) -> bool {
     spec.mode.replicas() == Some(0) || spec.is_stopped()
 }
 
-fn of_rollout(before: &ServiceSpec, after: &ServiceSpec, replaced_tasks: usize) -> ClientEffect {
+fn of_rollout(
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+    replaced_tasks: usize,
+    stops_first: bool,
+) -> ClientEffect {
     let next = after.template();
     let old = before.template();
     let order = after.effective_order(after.update.order);
+    // A parallelism of zero replaces all tasks at once.
+    let parallelism = usize::try_from(after.update.parallelism).unwrap_or(usize::MAX);
+    let do_others_serve = (1..replaced_tasks).contains(&parallelism);
     let Some(cause) = handover::stop_first_cause(order, &next, &old) else {
-        return ClientEffect::NoInterruption;
+        let reason = "its node has no room for the old and the new task at once".to_owned();
+        return match (stops_first, do_others_serve) {
+            (false, _) => ClientEffect::NoInterruption,
+            (true, true) => ClientEffect::FewerReplicas(reason),
+            (true, false) => ClientEffect::Interruption(reason),
+        };
     };
     let reason = match cause {
         StopFirstCause::Order => "update_config.order is stop-first".to_owned(),
@@ -109,9 +124,7 @@ fn of_rollout(before: &ServiceSpec, after: &ServiceSpec, replaced_tasks: usize) 
         StopFirstCause::Sidecar => "it shares the network of another service".to_owned(),
         StopFirstCause::Writes(data) => format!("it writes to {data}"),
     };
-    // A parallelism of zero replaces all tasks at once.
-    let parallelism = usize::try_from(after.update.parallelism).unwrap_or(usize::MAX);
-    if (1..replaced_tasks).contains(&parallelism) {
+    if do_others_serve {
         return ClientEffect::FewerReplicas(reason);
     }
     let next_step = match cause {
@@ -166,18 +179,34 @@ mod tests {
     fn a_writer_is_interrupted_until_it_follows_the_advice() {
         let before = writer();
         let mut after = writer();
-        let text = effects(&before, &after, 1)[0].to_string();
+        let text = effects(&before, &after, 1, false)[0].to_string();
         assert!(
             text.starts_with("interrupted; it stops first, because it writes to shop_media"),
             "{text}"
         );
-        assert_eq!(effects(&before, &after, 2)[0].name(), "fewer-replicas");
+        assert_eq!(
+            effects(&before, &after, 2, false)[0].name(),
+            "fewer-replicas"
+        );
         after.update.order = UpdateOrder::StartFirst;
-        assert_eq!(effects(&before, &after, 1)[0].name(), "interruption");
+        assert_eq!(effects(&before, &after, 1, false)[0].name(), "interruption");
         after
             .labels
             .insert(SHARES_DATA_LABEL.to_owned(), "true".to_owned());
-        assert_eq!(effects(&before, &after, 1), [ClientEffect::NoInterruption]);
+        assert_eq!(
+            effects(&before, &after, 1, false),
+            [ClientEffect::NoInterruption]
+        );
+    }
+
+    #[test]
+    fn a_full_node_interrupts_a_service_that_could_start_first() {
+        let spec = ServiceSpec::new("web", "app:1");
+        let text = effects(&spec, &spec, 1, true)[0].to_string();
+        assert!(
+            text.contains("stops first, because its node has no room"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -186,10 +215,10 @@ mod tests {
         let mut after = before.clone();
         before.endpoint.ports = parse::port("8080:80").expect("a port");
         after.endpoint.ports = parse::port("8080:81").expect("a port");
-        assert!(effects(&before, &after, 0).is_empty());
+        assert!(effects(&before, &after, 0, false).is_empty());
         after.endpoint.ports = parse::port("9090:80").expect("a port");
         assert_eq!(
-            effects(&before, &after, 0),
+            effects(&before, &after, 0, false),
             [ClientEffect::PortClosed("8080".to_owned())]
         );
     }

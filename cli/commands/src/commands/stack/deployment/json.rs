@@ -63,7 +63,7 @@ fn of_change(change: &v1::StackChange, preview: &v1::Preview) -> Result<Value, E
             .iter()
             .filter(|task| task.service == change.name && plan::replaces_existing_task(task))
             .count();
-        for effect in clients::effects(before, after, replaced_tasks) {
+        for effect in clients::effects(before, after, replaced_tasks, change.stops_first) {
             client_effects.push(json!({"Effect": effect.name(), "Text": effect.to_string()}));
         }
     }

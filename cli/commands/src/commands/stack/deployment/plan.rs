@@ -190,7 +190,7 @@ fn change_lines(
         && let Some(after) = &after
     {
         let replaced_tasks = tasks.iter().filter(|task| replaces_existing_task(task));
-        for effect in clients::effects(before, after, replaced_tasks.count()) {
+        for effect in clients::effects(before, after, replaced_tasks.count(), change.stops_first) {
             details.push(format!("clients: {effect}"));
         }
     }

@@ -239,7 +239,12 @@ pub(super) fn outcome(stack: &str, last_response: &v1::WatchStackResponse) -> Re
         advice = next_step(failure);
     }
     match revision.status() {
-        Status::Deployed => return Ok(true),
+        Status::Deployed if last_response.rejoin_failure.is_empty() => return Ok(true),
+        Status::Deployed => lines.push(format!(
+            "revision {number} of stack {stack} is deployed, but some of its tasks have not rejoined its home: {}\n\
+             they keep serving on other nodes; fix the cause and run the same command again",
+            one_line(&last_response.rejoin_failure)
+        )),
         Status::Deploying | Status::RollingBack => return Ok(false),
         Status::Cancelled => lines.push(format!(
             "a rollback has cancelled revision {number} of stack {stack}; \
@@ -314,6 +319,21 @@ fn next_step(failure: &v1::StackFailure) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deployment_whose_tasks_have_not_rejoined_is_no_success() {
+        let mut response = v1::WatchStackResponse {
+            revision: Some(v1::StackRevision {
+                status: Status::Deployed.into(),
+                ..v1::StackRevision::default()
+            }),
+            ..v1::WatchStackResponse::default()
+        };
+        assert_eq!(outcome("shop", &response), Ok(true));
+        response.rejoin_failure = "node n1 is down".to_owned();
+        let error = outcome("shop", &response).expect_err("a failure");
+        assert!(error.contains("its home: node n1 is down"), "{error}");
+    }
 
     #[test]
     fn only_the_bar_cuts_a_long_reason() {
