@@ -61,6 +61,23 @@ pub(crate) async fn local_images<'a>(
     deliver_local_images(names, &mut Delivery::Push, daemon, context).await
 }
 
+/// Warns of the images that [`local_images`] would push, because the dry run of a service cannot use them.
+pub(crate) async fn warn_of_unpushed<'a>(
+    names: impl IntoIterator<Item = &'a str>,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut images = BTreeMap::new();
+    deliver_local_images(names, &mut Delivery::Collect(&mut images), daemon, context).await?;
+    for name in images.keys() {
+        context.out.warn(&[format!(
+            "the command would push this machine's build of {name} and start new tasks with it, which this dry run \
+             leaves out; run `muster image push {name}` first to see that"
+        )]);
+    }
+    Ok(())
+}
+
 /// Like [`local_images`], for a dry run too.
 pub(crate) async fn deliver_local_images<'a>(
     names: impl IntoIterator<Item = &'a str>,

@@ -64,6 +64,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         login: credentials.of_image(image),
     };
     if args.dry_run {
+        crate::commands::image::share::warn_of_unpushed([image], &daemon, context).await?;
         return dry_run::create(&daemon, request, context.out).await;
     }
     crate::commands::image::share::local_images([image], &daemon, context).await?;

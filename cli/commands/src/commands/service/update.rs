@@ -101,6 +101,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let environment = context.environment;
     let prepare = async || prepare(&daemon, &args, &credentials, environment).await;
     if args.dry_run {
+        let image = args.flags.image.as_deref();
+        crate::commands::image::share::warn_of_unpushed(image, &daemon, context).await?;
         let prepare_all = async || Ok(vec![prepare().await?]);
         return dry_run::update(&daemon, prepare_all, context.out).await;
     }
