@@ -25,6 +25,7 @@ use muster_types::{
     cluster::ClusterSpec,
     endpoint::PublishMode,
     id::{NodeId, ServiceId, TaskId},
+    isolation::OnIsolation,
     mount::Mount,
     node::{Node, NodeOrders, Role},
     observation::MonitorOrders,
@@ -32,7 +33,7 @@ use muster_types::{
     runs::{RunKind, ServiceRole},
     service::{Service, ServiceSpec},
     stack,
-    task::{Task, TaskSpec},
+    task::{Task, TaskSpec, Template},
     task_state::DesiredState,
     version::{Fence, TemplateVersion},
     writer::DataOwner,
@@ -248,7 +249,7 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
         slot: task.slot,
         fence: task.fence,
         desired: assigned_state(task),
-        template: Arc::clone(&task.template),
+        template: assigned_template(task, spec),
         limits: limits_in_service(state, cluster, task.service_id, &task.template.spec),
         networks: networks::assigned(state, task),
         volumes: volumes::pinned_at(state, task)
@@ -266,6 +267,23 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
         no_new_privileges: (task.template.spec.container.no_new_privileges)
             .unwrap_or(cluster.no_new_privileges),
     }
+}
+
+/// Returns the task's template, with the timeout of `muster stop` as its stop grace period.
+///
+/// A task that must stop in isolation gets no more than its own period, because a successor waits no longer for it.
+fn assigned_template(task: &Task, spec: Option<&ServiceSpec>) -> Arc<Template> {
+    let mut template = Arc::clone(&task.template);
+    if task.desired >= DesiredState::Shutdown
+        && let Some(timeout) = spec.and_then(ServiceSpec::stop_timeout)
+    {
+        let assigned = &mut Arc::make_mut(&mut template).spec;
+        assigned.container.stop_grace_period = match assigned.on_isolation {
+            OnIsolation::Keep => timeout,
+            OnIsolation::Stop => timeout.min(assigned.container.stop_grace_period),
+        };
+    }
+    template
 }
 
 /// A single run writes in the name of its service. The task of a removed service has only the labels of its container.

@@ -40,6 +40,10 @@ const REPLACES_MOUNT_LABEL: &str = "muster.replaces_mount";
 /// as in `shop_data:ro,shop_app`. If several of them have one target, the first counts.
 pub const VOLUMES_FROM_LABEL: &str = "muster.volumes_from";
 
+/// Label of a service with its external volumes whose names have the stack's prefix, separated by commas. Nothing else
+/// distinguishes them from the project's own volumes.
+pub const EXTERNAL_VOLUMES_LABEL: &str = "muster.external_volumes";
+
 /// An entry of [`VOLUMES_FROM_LABEL`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSource {

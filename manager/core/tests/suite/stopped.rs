@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use muster_core::{
+    assign,
     command::{Command, RunCommand},
     services::{progress::Down, runs},
 };
 use muster_types::{
+    cluster::ClusterSpec,
     runs::RunResult,
     service::{Service, ServiceSpec},
     task_state::TaskState,
@@ -61,6 +63,24 @@ fn a_stopped_service_keeps_its_last_tasks_is_no_problem_and_returns_at_its_scale
         edit(world, "web", ServiceSpec::start);
         assert_eq!(count(world, "web", TaskState::Running), 3, "{mode}");
     }
+}
+
+#[test]
+fn the_timeout_of_a_stop_applies_to_that_stop_only() {
+    let grace_periods = |world: &World, state: TaskState| -> Vec<Duration> {
+        let tasks = world.state.tasks_of_service(service(world, "web").id);
+        tasks
+            .filter(|task| task.status.state == state)
+            .map(|task| assign::assignment(&world.state, &ClusterSpec::default(), task))
+            .map(|assignment| assignment.template.spec.container.stop_grace_period)
+            .collect()
+    };
+    let mut world = cluster(&[("web", "image=v1")]);
+    let own = grace_periods(&world, TaskState::Running);
+    edit(&mut world, "web", |spec| spec.stop_within(Some(MOMENT)));
+    assert_eq!(grace_periods(&world, TaskState::Shutdown), [MOMENT]);
+    edit(&mut world, "web", ServiceSpec::start);
+    assert_eq!(grace_periods(&world, TaskState::Running), own);
 }
 
 #[test]

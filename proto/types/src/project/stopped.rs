@@ -6,10 +6,14 @@
 //!
 //! The mark belongs to no version of the service. A rollback leaves it as it is.
 
-use crate::service::ServiceSpec;
+use std::time::Duration;
+
+use crate::{service::ServiceSpec, validate::TASK_WAIT_MAX};
 
 /// Label of a stopped service. Its value is `true`.
 pub const STOPPED_LABEL: &str = "muster.stopped";
+/// Label of a stopped service with the seconds that its tasks have to exit, in place of their stop grace period.
+pub const STOP_TIMEOUT_LABEL: &str = "muster.stop_timeout";
 
 impl ServiceSpec {
     /// Returns whether the service is stopped. A single run is never stopped, even if it has its service's labels.
@@ -25,10 +29,29 @@ impl ServiceSpec {
             .insert(STOPPED_LABEL.to_owned(), "true".to_owned());
     }
 
+    /// Like [`Self::stop`]. The timeout replaces the stop grace period, for this stop only.
+    pub fn stop_within(&mut self, timeout: Option<Duration>) {
+        self.stop();
+        self.labels.remove(STOP_TIMEOUT_LABEL);
+        if let Some(timeout) = timeout {
+            let seconds = timeout.as_secs().to_string();
+            self.labels.insert(STOP_TIMEOUT_LABEL.to_owned(), seconds);
+        }
+    }
+
+    /// Returns the timeout of [`Self::stop_within`].
+    #[must_use]
+    pub fn stop_timeout(&self) -> Option<Duration> {
+        let seconds = self.labels.get(STOP_TIMEOUT_LABEL)?.parse().ok()?;
+        self.is_stopped()
+            .then_some(Duration::from_secs(seconds).min(TASK_WAIT_MAX))
+    }
+
     /// Removes the mark of [`Self::stop`].
     pub fn start(&mut self) {
         if self.is_stopped() {
             self.labels.remove(STOPPED_LABEL);
+            self.labels.remove(STOP_TIMEOUT_LABEL);
             self.labels.remove(super::created::CREATED_LABEL);
         }
     }
@@ -36,7 +59,7 @@ impl ServiceSpec {
     /// Stops or starts the service, so that it is stopped exactly if `other` is.
     pub fn copy_stop_from(&mut self, other: &Self) {
         if other.is_stopped() {
-            self.stop();
+            self.stop_within(other.stop_timeout());
         } else {
             self.start();
         }
@@ -60,7 +83,8 @@ mod tests {
             let original = spec.clone();
             assert!(!spec.is_stopped());
             spec.stop();
-            spec.stop();
+            spec.stop_within(Some(Duration::from_secs(3)));
+            assert_eq!(spec.stop_timeout(), Some(Duration::from_secs(3)));
             assert!(spec.is_stopped());
             assert_eq!(spec.template(), original.template());
             spec.start();

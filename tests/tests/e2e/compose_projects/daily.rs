@@ -65,11 +65,35 @@ fn a_project_is_operated_by_short_names_without_its_secrets() {
         is "$(admin exec db cat /data/a /store/a)" 'kept kept'
         admin start; is "$(m ps -q agent | wc -l)" 3
 
-        admin down agent | grep -x 'removed service shop_agent'; is "$(m ps --services)" 'db web'
+        admin down -t 0 agent | grep -x 'removed service shop_agent'; is "$(m ps --services)" 'db web'
         admin down --volumes
         is "$(admin volume ls --format '{{.Name}}' | sort)" 'old shop_project.uploads'
         admin volume recover shop_data"#,
     );
+}
+
+const SLOW_TO_EXIT: &str = r#"
+services:
+  web:
+    <<: *app
+    command: [sh, -c, "trap 'sleep 3; echo done >>/data/exits; exit' TERM; while :; do sleep 0.1; done"]
+    stop_grace_period: 1s
+    volumes: ["data:/data", "shop_old:/old"]
+volumes:
+  data:
+  shop_old: {external: true}
+"#;
+
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
+fn a_timeout_replaces_the_grace_period_once_and_an_external_volume_outlives_down() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    laptop.write("shop/compose.yml", &format!("{QUICK}{SLOW_TO_EXIT}"));
+    laptop.ok(r#"cd shop; admin volume create shop_old; admin up
+        admin stop -t 60; admin start; admin restart -t 60; admin stop; admin start
+        [ "$(admin exec web cat /data/exits | xargs)" = 'done done' ]
+        cd /; admin down -p shop -t 0 --volumes
+        [ "$(admin volume ls --format '{{.Name}}')" = shop_old ]"#);
 }
 
 #[muster_lab::test(full(embedded), lease = 15)]

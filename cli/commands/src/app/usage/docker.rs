@@ -28,8 +28,9 @@ const ONE_SUBNET: Equivalent = Missing("a network has one IPv4 subnet; leave it 
 const PROJECTS: Equivalent = Missing(
     "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; `muster stack` has the others",
 );
-const GRACE_PERIOD: Equivalent =
-    Missing("a task gets the stop_grace_period of its service; set it in the Compose file");
+const GRACE_PERIOD: Equivalent = Missing(
+    "a replaced task gets its stop_grace_period; set that in the Compose file, or run `muster stop -t N` first",
+);
 const BY_ITSELF: Equivalent = Missing("muster does that by itself; leave it out");
 const NOT_YET: Equivalent = Missing("muster has no equivalent yet; leave it out");
 
@@ -199,10 +200,6 @@ pub(super) const FLAGS: &[(&[&str], Flags)] = &[
             ("max-snapshots", BY_ITSELF),
             ("snapshot-interval", BY_ITSELF),
         ],
-    ),
-    (
-        &["down", "restart", "stop"],
-        &[("t", GRACE_PERIOD), ("timeout", GRACE_PERIOD)],
     ),
     (&["down"], &[("rmi", Command("image prune"))]),
     (&["stack ps"], &[("no-resolve", NOT_YET)]),

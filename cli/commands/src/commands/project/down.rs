@@ -10,8 +10,12 @@ use muster_types::{
 };
 
 use super::{
-    ProjectFlags, current::CurrentProject, included_names, names::ServiceNames,
+    ProjectFlags,
+    current::CurrentProject,
+    included_names,
+    names::ServiceNames,
     removed_volumes::ServiceRemoval,
+    stop::{TimeoutFlag, stop_together},
 };
 use crate::{
     commands::{
@@ -42,6 +46,8 @@ pub struct Args {
     /// Show what would be removed, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    #[command(flatten)]
+    pub timeout: TimeoutFlag,
     /// With SERVICE, also remove the services that the files do not have; without it, all services go anyway
     #[arg(long)]
     pub remove_orphans: bool,
@@ -64,7 +70,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let is_whole_project = args.services.is_empty();
     let services = choose_services(&args, project, &names, context)?;
     let volumes = if args.volumes {
-        choose_volumes(project, &services, is_whole_project, &daemon).await?
+        choose_volumes(project, &services, is_whole_project, &daemon, context).await?
     } else {
         Vec::new()
     };
@@ -100,6 +106,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     if context.host.socket().is_none() {
         confirm_remote_removal(stack, &services, context).await?;
+    }
+    if let Some(timeout) = args.timeout.duration() {
+        let mut stoppable = services.clone();
+        stoppable.retain(|service| service.spec.role.run_kind().is_none());
+        for wave in names.in_waves(stoppable).iter().rev() {
+            stop_together(wave, Some(timeout), &daemon, context).await?;
+        }
     }
     if !is_whole_project {
         remove_services(&services, &daemon, context).await?;
@@ -165,6 +178,7 @@ async fn choose_volumes(
     services: &[&ServiceView],
     is_whole_project: bool,
     daemon: &Daemon,
+    context: &mut Context<'_>,
 ) -> Result<Vec<String>, Error> {
     let has_files = project.service_keys().next().is_some();
     if has_files && !project.files.is_complete {
@@ -178,13 +192,16 @@ async fn choose_volumes(
     let removal = ServiceRemoval {
         stack: &project.name,
         declared: has_files.then_some(&project.declared),
-        services: services
-            .iter()
-            .map(|service| service.spec.name.as_str())
-            .collect(),
+        services: services.iter().map(|service| &service.spec).collect(),
         is_whole_project,
     };
     let mut volumes = daemon.list_volumes(Vec::new(), false).await?;
+    for volume in volumes.iter().filter(|volume| removal.is_in_doubt(volume)) {
+        context.out.warn(&[format!(
+            "volume {0} stays, because it may be external; use the project's files, or run `muster volume rm {0}`",
+            volume.name
+        )]);
+    }
     volumes.retain(|volume| removal.includes(volume));
     Ok(volumes.into_iter().map(|volume| volume.name).collect())
 }

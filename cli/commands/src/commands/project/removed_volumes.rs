@@ -2,11 +2,51 @@
 //!
 //! They are those that Compose would remove: the named volumes that the files define, and the volumes without a name.
 //! A volume that stands for a directory of the project is a bind mount to Compose, so it stays. External volumes have
-//! the stack's label too, so without the files only the stack's prefix shows that a volume is the project's.
+//! the stack's label too. So without the files, a named volume goes only if it has the stack's prefix, and a service
+//! that mounts it does not list it as external.
 
 use muster_compose::Stack;
 use muster_proto::v1;
-use muster_types::{project::SOURCE_LABEL, stack::owner};
+use muster_types::{
+    mount::Mount,
+    project::{EXTERNAL_VOLUMES_LABEL, SOURCE_LABEL},
+    service::ServiceSpec,
+    stack::owner,
+};
+
+/// Gives [`EXTERNAL_VOLUMES_LABEL`] to the services that need it.
+pub(super) fn mark_external_volumes(stack: &mut Stack) {
+    let prefix = format!("{}_", stack.name);
+    for service in stack.services.values_mut() {
+        let mounts = &service.spec.task.container.mounts;
+        let names: Vec<&str> = stack
+            .volumes
+            .values()
+            .filter(|volume| volume.is_external)
+            .map(|volume| volume.name.as_str())
+            .filter(|name| name.starts_with(&prefix))
+            .filter(|name| {
+                let mut sources = mounts.iter().filter_map(Mount::data_source);
+                sources.any(|source| source == *name)
+            })
+            .collect();
+        if !names.is_empty() {
+            let labels = &mut service.spec.labels;
+            labels.insert(EXTERNAL_VOLUMES_LABEL.to_owned(), names.join(","));
+        }
+    }
+}
+
+/// Returns whether the service shows that the volume is not external. Only `muster up` marks external volumes.
+fn mounts_as_own(spec: &ServiceSpec, volume: &str) -> bool {
+    let external = spec.labels.get(EXTERNAL_VOLUMES_LABEL);
+    let mut external_names = external.into_iter().flat_map(|list| list.split(','));
+    spec.is_of_project()
+        && !external_names.any(|name| match name.split_once("{{") {
+            Some((start, _)) => volume.starts_with(start),
+            None => volume == name,
+        })
+}
 
 /// What a `muster down` removes besides volumes.
 #[derive(Debug)]
@@ -14,18 +54,36 @@ pub(super) struct ServiceRemoval<'a> {
     pub(super) stack: &'a str,
     /// `None` if the project has no files here.
     pub(super) declared: Option<&'a Stack>,
-    /// Full names of the removed services.
-    pub(super) services: Vec<&'a str>,
+    /// The removed services.
+    pub(super) services: Vec<&'a ServiceSpec>,
     pub(super) is_whole_project: bool,
 }
 
 impl ServiceRemoval<'_> {
     /// Returns whether the volume goes with the services.
     pub(super) fn includes(&self, volume: &v1::Volume) -> bool {
+        self.is_candidate(volume) && !self.is_in_doubt(volume)
+    }
+
+    /// Returns whether the volume stays only because it may be external.
+    pub(super) fn is_in_doubt(&self, volume: &v1::Volume) -> bool {
+        if self.declared.is_some() || volume.labels.contains_key(SOURCE_LABEL) {
+            return false;
+        }
+        let is_own = !volume.services.is_empty()
+            && self
+                .services
+                .iter()
+                .filter(|spec| volume.services.contains(&spec.name))
+                .all(|spec| mounts_as_own(spec, &volume.name));
+        !is_own && self.is_candidate(volume)
+    }
+
+    fn is_candidate(&self, volume: &v1::Volume) -> bool {
         let is_mounted_by_others = volume
             .services
             .iter()
-            .any(|service| !self.services.contains(&service.as_str()));
+            .any(|name| self.services.iter().all(|spec| spec.name != *name));
         let is_concerned = self.is_whole_project || !volume.services.is_empty();
         is_concerned && !is_mounted_by_others && self.is_volume_of_project(volume)
     }
@@ -95,6 +153,7 @@ mod tests {
             volume("shop_project.data", "shop", Some("./data"), &["shop_db"]),
             volume("shop_shared", "shop", None, &["shop_db", "blog_web"]),
             volume("legacy", "shop", None, &["shop_db"]),
+            volume("shop_legacy", "shop", None, &["shop_db"]),
             volume("shop_old_db", "shop_old", None, &[]),
             on_host,
         ];
@@ -114,24 +173,30 @@ mod tests {
             "shop_media",
             "shop_old_db",
             "legacy",
+            "shop_legacy",
         ] {
             let definition = StackVolume {
                 name: name.to_owned(),
-                is_external: name == "legacy",
+                is_external: name.ends_with("legacy"),
             };
             declared.volumes.insert(name.to_owned(), definition);
         }
+        let mut db = ServiceSpec::new("shop_db", "app:1");
+        db.task.has_compose_semantics = true;
+        db.labels
+            .insert(EXTERNAL_VOLUMES_LABEL.to_owned(), "shop_legacy".to_owned());
         for declared in [Some(&declared), None] {
             let mut removal = ServiceRemoval {
                 stack: "shop",
                 declared,
-                services: vec!["shop_db"],
+                services: vec![&db],
                 is_whole_project: true,
             };
-            assert_eq!(
-                removed(&removal),
-                ["shop_db", "shop_unused", "shop_db.1.store"]
-            );
+            let mut expected = vec!["shop_db", "shop_unused", "shop_db.1.store"];
+            if declared.is_none() {
+                expected.retain(|name| *name != "shop_unused");
+            }
+            assert_eq!(removed(&removal), expected);
             removal.is_whole_project = false;
             assert_eq!(removed(&removal), ["shop_db", "shop_db.1.store"]);
         }

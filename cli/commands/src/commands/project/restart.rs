@@ -4,13 +4,15 @@ use super::{
     ProjectFlags,
     names::ServiceNames,
     start::{StartMode, start_in_order, startable},
+    stop::TimeoutFlag,
 };
 use crate::{context::Context, error::Error, view::ServiceView};
 
 /// Replace the tasks of the project's services with new ones
 ///
 /// Each service restarts in a rollout, after those that it depends on. A stopped service starts, and a job without a
-/// schedule runs again. Files outside of volumes are lost with their task.
+/// schedule runs again. Files outside of volumes are lost with their task. With --timeout, all tasks of a service stop
+/// before the new ones start.
 ///
 /// The services keep their deployed settings; `muster up` applies changes of the files.
 #[derive(clap::Args, Clone, Debug)]
@@ -23,6 +25,8 @@ pub struct Args {
     /// Show what would be restarted, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    #[command(flatten)]
+    pub timeout: TimeoutFlag,
     /// Do not restart the services that depend on these with restart: true
     #[arg(long)]
     pub no_deps: bool,
@@ -43,7 +47,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     start_in_order(
         &names,
         services,
-        StartMode::Restart,
+        StartMode::Restart(args.timeout.duration()),
         args.dry_run,
         &daemon,
         context,

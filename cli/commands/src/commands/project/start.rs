@@ -3,13 +3,20 @@
 //! A service is changed once those that it depends on are ready or have failed. A failure holds back only the services
 //! that wait for the failed one to be healthy or complete.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use muster_compose::stack::DependencyCondition;
 use muster_proto::v1;
 use muster_types::service::ServiceSpec;
 
-use super::{ProjectFlags, names::ServiceNames, stop::update};
+use super::{
+    ProjectFlags,
+    names::ServiceNames,
+    stop::{stop_together, update},
+};
 use crate::{
     commands::service::wait_flags::{AcceptedChange, Change, WaitFlags},
     connect::Daemon,
@@ -45,7 +52,8 @@ pub struct Args {
 pub(super) enum StartMode {
     /// It gets new tasks only if all of its tasks have exited.
     Start,
-    Restart,
+    /// With a timeout, it is stopped first.
+    Restart(Option<Duration>),
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -138,7 +146,7 @@ pub(super) async fn start_in_order(
             continue;
         }
         let needs_new_tasks = needs_new_tasks(service, mode, daemon).await?;
-        let (verb, result) = if mode == StartMode::Restart && needs_new_tasks {
+        let (verb, result) = if mode != StartMode::Start && needs_new_tasks {
             ("restart", "restarted")
         } else {
             ("start", "started")
@@ -148,6 +156,13 @@ pub(super) async fn start_in_order(
             if is_changed {
                 context.out.line(format_args!("{verb} service {name}"))?;
             }
+            continue;
+        }
+        if let StartMode::Restart(Some(timeout)) = mode
+            && needs_new_tasks
+            && let Err(error) = stop_together(&[service], Some(timeout), daemon, context).await
+        {
+            progress.fail(name, error, context)?;
             continue;
         }
         let edit = |spec: &mut ServiceSpec| {
@@ -191,7 +206,7 @@ async fn needs_new_tasks(
     if spec.is_stopped() {
         return Ok(spec.mode.is_job());
     }
-    if mode == StartMode::Restart {
+    if mode != StartMode::Start {
         return Ok(true);
     }
     let request = v1::ListTasksRequest {

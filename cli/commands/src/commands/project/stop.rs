@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::{service::ServiceSpec, task_state::TaskState};
+use muster_types::{
+    isolation::OnIsolation, service::ServiceSpec, show, task_state::TaskState,
+    validate::TASK_WAIT_MAX,
+};
 use tokio::time::Instant;
 
 use super::{ProjectFlags, names::ServiceNames};
@@ -19,6 +22,19 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time that a task may take to exit beyond its grace period. It covers the draining of its connections.
 const EXIT_MARGIN: Duration = Duration::from_mins(2);
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct TimeoutFlag {
+    /// Kill the tasks after this number of seconds (default: the stop_grace_period of each service)
+    #[arg(short, long, value_name = "N", value_parser = crate::flags::whole(0..=TASK_WAIT_MAX.as_secs()))]
+    timeout: Option<u64>,
+}
+
+impl TimeoutFlag {
+    pub(super) fn duration(self) -> Option<Duration> {
+        self.timeout.map(Duration::from_secs)
+    }
+}
 
 /// Stop services of the project, and keep them stopped
 ///
@@ -36,6 +52,8 @@ pub struct Args {
     /// Show what would be stopped, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    #[command(flatten)]
+    pub timeout: TimeoutFlag,
     /// Services to stop, like web or shop_web (default: all of the active profiles)
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,
@@ -57,17 +75,42 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     for wave in &waves {
-        for service in wave {
-            let (_, response) = update(&daemon, &service.id, ServiceSpec::stop).await?;
-            context.out.warn(&response.warnings);
+        stop_together(wave, args.timeout.duration(), &daemon, context).await?;
+    }
+    Ok(())
+}
+
+/// Stops the services, and waits until their tasks have exited. `timeout` replaces their stop grace periods.
+pub(super) async fn stop_together(
+    services: &[&ServiceView],
+    timeout: Option<Duration>,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let edit = |spec: &mut ServiceSpec| {
+        if !spec.is_stopped() {
+            spec.stop_within(timeout);
         }
-        check_leader_stops(wave, &daemon).await?;
-        for service in wave {
-            wait_for_exit(service, &daemon, context).await?;
-            let name = &service.spec.name;
-            context.out.line(format_args!("stopped service {name}"))?;
-            context.out.flush()?;
+    };
+    for service in services {
+        let (_, response) = update(daemon, &service.id, edit).await?;
+        context.out.warn(&response.warnings);
+        let task = &service.spec.task;
+        let grace_period = task.container.stop_grace_period;
+        if task.on_isolation == OnIsolation::Stop && timeout > Some(grace_period) {
+            context.out.warn(&[format!(
+                "service {} must never run twice, so it gets only its stop_grace_period of {}; raise that instead",
+                service.spec.name,
+                show::duration(grace_period)
+            )]);
         }
+    }
+    check_leader_stops(services, daemon).await?;
+    for service in services {
+        wait_for_exit(service, timeout, daemon, context).await?;
+        let name = &service.spec.name;
+        context.out.line(format_args!("stopped service {name}"))?;
+        context.out.flush()?;
     }
     Ok(())
 }
@@ -123,11 +166,13 @@ async fn check_leader_stops(wave: &[&ServiceView], daemon: &Daemon) -> Result<()
 
 async fn wait_for_exit(
     service: &ServiceView,
+    timeout: Option<Duration>,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let name = &service.spec.name;
-    let deadline = Instant::now() + service.spec.task.container.stop_grace_period + EXIT_MARGIN;
+    let grace_period = timeout.unwrap_or(service.spec.task.container.stop_grace_period);
+    let deadline = Instant::now() + grace_period + EXIT_MARGIN;
     loop {
         let request = v1::ListTasksRequest {
             service_id: service.id.clone(),
