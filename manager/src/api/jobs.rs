@@ -30,7 +30,10 @@ use crate::{
     api::{
         RpcResult,
         forward::PassedOn,
-        handling::{changes, lookup, request::Repetition},
+        handling::{
+            changes, lookup,
+            request::{Repetition, RequestContext},
+        },
     },
     handle::Handle,
     status,
@@ -110,6 +113,55 @@ fn with_command(mut spec: ServiceSpec, run: &v1::DetachedRun) -> Result<ServiceS
     container.workdir = workdir.or(container.workdir.take());
     validate::service_spec(&spec, 0).map_err(|error| status::malformed(&error))?;
     Ok(spec)
+}
+
+/// Creates the job of a single run of the service. An admitted `definition` takes the place of the service's spec.
+pub(super) async fn begin_run(
+    handle: &Handle,
+    context: RequestContext,
+    service: &str,
+    definition: Option<&ServiceSpec>,
+    detached: Option<&v1::DetachedRun>,
+) -> Result<v1::JobChanged, Status> {
+    let id = context.service();
+    let spec = handle.read(|state| {
+        let mut service = Service::clone(lookup::service(state, service)?);
+        if let Some(definition) = definition {
+            service.spec.clone_from(definition);
+        }
+        let inherited = match detached {
+            None => single::idle(state, &service, id),
+            Some(_) => single::detached(state, &service, id),
+        };
+        let spec = match detached {
+            None => inherited.clone(),
+            Some(run) => with_command(inherited.clone(), run)?,
+        };
+        admit_run(state, &service.spec, &inherited, &spec)
+            .map_err(|denial| changes::denied(false, &[denial]))?;
+        // The command of an attached run has a record of its own.
+        let program = detached.and_then(|run| run.command.first());
+        current_call::describe(format!(
+            "{}: {}{}",
+            spec.name,
+            Change::of_service(None, &spec).summary(),
+            program
+                .map(|name| format!(" to run {name}"))
+                .unwrap_or_default()
+        ));
+        Ok::<_, Status>(spec)
+    });
+    let spec = Box::new(spec.await?.into_inner()?);
+    let mut response = v1::JobChanged {
+        service_id: id.to_string(),
+        ..Default::default()
+    };
+    if detached.is_some() {
+        response.detached_name.clone_from(&spec.name);
+    }
+    let command = Command::CreateService { id, spec };
+    handle.propose(context.first(), command).await?;
+    Ok(response)
 }
 
 /// Serves the calls about scheduled jobs and single runs.
@@ -234,43 +286,10 @@ impl jobs_server::Jobs for JobsApi {
 
     async fn create_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
         let context = self.handle.context(&request)?;
-        let spec = self.handle.read(|state| {
-            let service = lookup::service(state, &request.get_ref().service)?;
-            let detached = request.get_ref().detached.as_ref();
-            let inherited = match detached {
-                None => single::idle(state, service, context.service()),
-                Some(_) => single::detached(state, service, context.service()),
-            };
-            let spec = match detached {
-                None => inherited.clone(),
-                Some(run) => with_command(inherited.clone(), run)?,
-            };
-            admit_run(state, &service.spec, &inherited, &spec)
-                .map_err(|denial| changes::denied(false, &[denial]))?;
-            // The command of an attached run has a record of its own.
-            let program = detached.and_then(|run| run.command.first());
-            current_call::describe(format!(
-                "{}: {}{}",
-                spec.name,
-                Change::of_service(None, &spec).summary(),
-                program
-                    .map(|name| format!(" to run {name}"))
-                    .unwrap_or_default()
-            ));
-            Ok::<_, Status>(spec)
-        });
-        let spec = Box::new(spec.await?.into_inner()?);
-        let mut response = v1::JobChanged {
-            service_id: context.service().to_string(),
-            ..Default::default()
-        };
-        if request.get_ref().detached.is_some() {
-            response.detached_name.clone_from(&spec.name);
-        }
-        let id = context.service();
-        let command = Command::CreateService { id, spec };
-        self.handle.propose(context.first(), command).await?;
-        Ok(Response::new(response))
+        let request = request.into_inner();
+        let detached = request.detached.as_ref();
+        let created = begin_run(&self.handle, context, &request.service, None, detached).await;
+        created.map(Response::new)
     }
 
     async fn keep_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {

@@ -9,6 +9,7 @@ mod contents;
 mod homes;
 mod obstacles;
 mod project;
+mod run;
 mod selection;
 pub(super) mod show;
 mod volumes_from;
@@ -120,6 +121,9 @@ impl stacks_server::Stacks for StacksApi {
         let context = self.handle.context(&request)?;
         let request = request.into_inner();
         let stack = request.stack.clone();
+        if let Some(Target::Run(run)) = request.target {
+            return self.begin_run(context, stack, run).await.map(Response::new);
+        }
         let is_rollback = matches!(request.target, Some(Target::RollbackTo(_)));
         self.handle.up_to_date().await?;
         let deployment_id = |state: &State| {
@@ -165,6 +169,7 @@ impl stacks_server::Stacks for StacksApi {
             plan,
             revision: revision.ok_or_else(|| status::rejected(&Rejection::StackChanged(stack)))?,
             unchanged: version.is_none(),
+            run: None,
         }))
     }
 
@@ -286,7 +291,7 @@ impl StacksApi {
         });
         let unset_variables = unset_variables(target.as_ref());
         let mut goal = match target {
-            None => {
+            None | Some(Target::Run(_)) => {
                 return Err(Status::invalid_argument(
                     "the request has neither a spec nor a revision; send one",
                 ));
@@ -431,6 +436,6 @@ fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Confli
 fn unset_variables(target: Option<&Target>) -> BTreeSet<String> {
     match target {
         Some(Target::Spec(spec)) => spec.unset_variables.iter().cloned().collect(),
-        Some(Target::RollbackTo(_)) | None => BTreeSet::new(),
+        Some(Target::RollbackTo(_) | Target::Run(_)) | None => BTreeSet::new(),
     }
 }

@@ -305,7 +305,22 @@ impl<'a> RequestCheck<'a> {
                 self.role(AccessRole::Deployer, "`stack deploy`")?;
                 self.stack_spec(&request.stack, spec)
             }
+            Some(Target::Run(run)) => self.stack_run(&request.stack, run),
             Some(Target::Spec(_) | Target::RollbackTo(_)) | None => Ok(()),
+        }
+    }
+
+    /// Requires the rights of `service run`, and those of a deployment of the spec.
+    fn stack_run(&mut self, stack: &str, run: &mut v1::StackRun) -> Verdict {
+        "service run".clone_into(&mut self.call.action);
+        self.role(AccessRole::Deployer, "`run`")?;
+        let service = self.service(&mut run.service)?;
+        if let Some(policy) = self.policy() {
+            policy.present(&service.spec);
+        }
+        match &mut run.spec {
+            Some(spec) if self.token.is_some() => self.stack_spec(stack, spec),
+            Some(_) | None => Ok(()),
         }
     }
 

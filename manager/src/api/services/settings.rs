@@ -38,11 +38,17 @@ pub(super) fn complete(spec: &mut ServiceSpec, current: Option<&Service>) -> Vec
             ));
         }
     }
-    if privileges.is_privileged && !spec.task.container.cap_drop.is_empty() {
+    if drops_in_vain(spec) && current.is_none_or(|service| !drops_in_vain(&service.spec)) {
         warnings.push(format!(
             "service {name} is privileged, so it keeps the capabilities that it drops; remove one \
              of the two settings"
         ));
     }
     warnings
+}
+
+/// Returns whether the service drops capabilities that it keeps as a privileged one.
+fn drops_in_vain(spec: &ServiceSpec) -> bool {
+    let container = &spec.task.container;
+    container.options.privileges.is_privileged && !container.cap_drop.is_empty()
 }

@@ -34,7 +34,7 @@ impl Obstacles {
     pub(super) fn of_dry_run(request: &v1::DeployStackRequest) -> Self {
         let takeover = match &request.target {
             Some(Target::Spec(spec)) => spec.takeover.clone(),
-            Some(Target::RollbackTo(_)) | None => None,
+            Some(Target::RollbackTo(_) | Target::Run(_)) | None => None,
         };
         Self {
             is_dry_run: true,

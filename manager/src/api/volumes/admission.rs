@@ -48,10 +48,11 @@ impl VolumesApi {
                 .read(|state| super::labels::check(state, spec, current))?;
         }
         let mounts = &spec.task.container.mounts;
-        let mut warnings: Vec<_> = unused_scope_warning(spec)
-            .into_iter()
-            .chain(unused_sharing_warning(spec))
-            .collect();
+        let mut warnings = Vec::new();
+        for check in [unused_scope_warning, unused_sharing_warning] {
+            let earlier = current.and_then(|current| check(&current.spec));
+            warnings.extend(check(spec).filter(|warning| Some(warning) != earlier.as_ref()));
+        }
         if mounts.iter().all(|mount| spec.pinning(mount).is_none()) {
             return Ok(warnings);
         }

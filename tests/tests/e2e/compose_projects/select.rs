@@ -111,13 +111,17 @@ fn run_works_before_the_first_up_and_never_uses_an_outdated_definition() {
         up --remove-orphans; has web 'cat /data/first' 'input secret'
         tasks=$(admin service ps -q shop_web)
         [ "$(run web printenv VERSION)" = 1 ]
-        if VERSION=2 run web true 2>said; then false; fi; grep 'muster up web' said
+        echo newer >key
+        [ "$(VERSION=2 run web sh -c 'echo $VERSION | cat - /run/secrets/key | xargs | tee /data/a')" = '2 newer' ]
+        has web 'cat /data/a /run/secrets/key' '2 newer secret'
         [ "$(cd /; run -p shop web printenv VERSION)" = 1 ]
         [ "$(admin service ps -q shop_web)" = "$tasks" ]
+        up; has web 'cat /run/secrets/key' newer
 
         admin stop web; [ "$(VERSION=2 run web printenv VERSION)" = 2 ]
         [ -z "$(admin service ps -q -f desired-state=running shop_web)" ]"#,
     );
     laptop.fails("cd shop; admin run -p 8080:80 web", "publishes no ports");
+    laptop.fails("cd shop; admin run -p 80-90 web", "publishes no ports");
     laptop.fails("cd shop; admin run -v a:/b web", "settings of its service");
 }

@@ -12,7 +12,7 @@ const WRITER: &str = "services:
     environment: {PASSWORD: $TAG-geheim}
     volumes: ['media:/media']
     deploy: {update_config: {monitor: 1ms}}
-  web: {image: 'app:1', deploy: {replicas: $TAG}}
+  web: {image: 'app:1', external_links: [other], deploy: {replicas: $TAG}}
 volumes: {media: }";
 
 #[muster_lab::test(gate)]
@@ -22,6 +22,10 @@ fn the_plan_has_the_words_of_the_file_and_repeats_no_advice() {
     laptop.write("compose.yml", WRITER);
     let first = laptop.ok("TAG=1 admin up -p shop 2>&1");
     assert!(first.contains("note: volume shop_media"), "{first}");
+    assert!(first.contains("this has no effect"), "{first}");
+    let second = laptop.ok("TAG=1 admin up -p shop 2>&1");
+    assert!(!second.contains("note:"), "{second}");
+    assert!(!second.contains("this has no effect"), "{second}");
 
     let plan = laptop.ok("TAG=2 admin up -p shop --dry-run");
     for line in [

@@ -21,7 +21,11 @@ use super::{
     up::{self, PullPolicy},
 };
 use crate::{
-    commands::{registry::auth_flag::AuthFlag, service, stack::objects},
+    commands::{
+        registry::auth_flag::AuthFlag,
+        service::{self, run::RunDefinition},
+        stack::objects,
+    },
     context::Context,
     error::Error,
     flags::apart,
@@ -30,8 +34,10 @@ use crate::{
 /// Run a command once, with the image, volumes and networks of a project's service
 ///
 /// The service's dependencies are started first. The service itself is neither started nor replaced, and need not be
-/// deployed yet. The command goes to the service's entrypoint; without one, the service's own command runs. The exit
-/// code is that of the command.
+/// deployed yet. The run has the settings of the files, even if the deployed service has others.
+///
+/// The command goes to the service's entrypoint; without one, the service's own command runs. The exit code is
+/// that of the command.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster run --rm web rails db:setup
@@ -122,11 +128,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if entrypoint.as_ref().is_some_and(Vec::is_empty) && command.is_empty() {
         return Err(no_command());
     }
-    let spec = provide_service(&args, name, context).await?;
+    let (spec, definition) = provide_service(&args, name, context).await?;
+    let container = match &definition {
+        Some(definition) => &definition.container,
+        None => &spec.task.container,
+    };
     let with_entrypoint = entrypoint.is_none();
     let command = match entrypoint {
         Some(entrypoint) => [entrypoint.as_slice(), command].concat(),
-        None if command.is_empty() => own_command(&spec.task.container)?,
+        None if command.is_empty() => own_command(container)?,
         None => command.to_vec(),
     };
     let interactive = !args.detach && args.interactive.unwrap_or(true);
@@ -145,7 +155,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         service: spec.name,
         command,
     };
-    service::run::run(run, context).await
+    service::run::run_with(run, definition, context).await
 }
 
 fn check_flags(args: &Args) -> Result<(), Error> {
@@ -163,7 +173,7 @@ fn check_flags(args: &Args) -> Result<(), Error> {
     }
     // `docker compose run -p` publishes a port. Taking that for a name would deploy a second copy of the project.
     if let Some(name) = &args.project.project_name
-        && (name.contains(':') || name.parse::<u16>().is_ok())
+        && (name.contains(':') || name.split('-').all(|part| part.parse::<u16>().is_ok()))
     {
         return Err(Error::Usage(format!(
             "-p names the project, and {} looks like a port; a run publishes no ports, but `muster port-forward` \
@@ -174,12 +184,13 @@ fn check_flags(args: &Args) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deploys what the service with this key or full name needs, and returns its deployed spec.
+/// Deploys what the service with this key or full name needs, and returns its deployed spec. The definition is
+/// returned too if the files may have another one.
 async fn provide_service(
     args: &Args,
     name: &str,
     context: &mut Context<'_>,
-) -> Result<ServiceSpec, Error> {
+) -> Result<(ServiceSpec, Option<RunDefinition>), Error> {
     let up_args = up::Args {
         project: args.project.clone(),
         selection: SelectionFlags {
@@ -202,7 +213,7 @@ async fn provide_service(
         .load_selected(selection, context.environment, &mut findings)?;
     let stack = project.compose_name.clone();
     let key = project.service_key(name).unwrap_or(name).to_owned();
-    if is_named_without_files(&args.project, &project, &findings) {
+    let definition = if is_named_without_files(&args.project, &project, &findings) {
         if args.build || args.remove_orphans || args.pull != PullPolicy::Missing {
             return Err(Error::Usage(
                 "--build, --pull and --remove-orphans need the project's files; change to their directory, or name \
@@ -210,16 +221,17 @@ async fn provide_service(
                     .to_owned(),
             ));
         }
+        None
     } else {
         let purpose = Purpose::Run {
             rebuilds: args.build,
         };
-        up::deploy(up_args, purpose, project, findings, context).await?;
-    }
+        up::deploy(up_args, purpose, project, findings, context).await?
+    };
     let daemon = context.connect().await?;
     let services = objects::services(&daemon).await?;
     if let Some(service) = names::find_in_stack(&services, &stack, &key) {
-        return Ok(service.spec.clone());
+        return Ok((service.spec.clone(), definition));
     }
     Err(Error::Failed(format!(
         "stack {stack} has no service {}; `muster stack services {stack}` lists the deployed ones, and the others \

@@ -13,16 +13,18 @@ use muster_types::{mount::Mount, stack::owner};
 
 use super::{
     ClusterView, ProjectFlags, addresses, included_names, mounts, networks, one_off,
+    removed_volumes,
     selection::{Purpose, SelectionFlags, ServiceChoices},
     takeover,
 };
 use crate::{
     commands::{
         registry::auth_flag::AuthFlag,
+        service::run::RunDefinition,
         stack::{
             deploy::{ResolveImage, StackDeployment, check_context},
             deployed,
-            deployment::{DeploymentFlags, PlanFormat},
+            deployment::{ChangeReport, DeploymentFlags, PlanFormat},
             files::{ComposeEnvironment, usable},
             objects,
         },
@@ -122,19 +124,22 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         usable(&findings, context.out)?;
         return context.out.bytes(project.yaml().as_bytes());
     }
-    deploy(args, Purpose::Up, project, findings, context).await
+    deploy(args, Purpose::Up, project, findings, context).await?;
+    Ok(())
 }
 
-/// Deploys a loaded project. `findings` are those of its loading.
+/// Deploys a loaded project. `findings` are those of its loading. For a run of a service that has been started, it
+/// returns the definition in the files.
 pub(super) async fn deploy(
     args: Args,
     purpose: Purpose,
     project: Project,
     mut findings: Findings,
     context: &mut Context<'_>,
-) -> Result<(), Error> {
+) -> Result<Option<RunDefinition>, Error> {
     let inputs = ComposeEnvironment(context.environment);
     let mut stack = project.stack(&project.compose_name, &mut findings);
+    let findings_of_text = findings.list();
     deployed::read_files(&mut stack, &mut findings, context).await;
     if args.pull == PullPolicy::Never {
         forbid_pulls(&mut stack);
@@ -145,7 +150,7 @@ pub(super) async fn deploy(
         build::ordered(&stack, &project.origin.dir, &inputs, &mut findings)
     };
     if findings.has_errors() {
-        return usable(&findings, context.out);
+        usable(&findings, context.out)?;
     }
     check_context(&stack, context)?;
     let daemon = context.connect().await?;
@@ -186,13 +191,14 @@ pub(super) async fn deploy(
         takeover::check_mounts(&stack, &cluster, &mut findings);
     }
     muster_compose::volumes::warn(&stack, &mut findings);
-    review.add_findings(&findings, context.out);
+    let advice = review.add_findings(&findings, &findings_of_text, context.out);
     if !args.dry_run && !review.has_obstacles() {
         for directory in &placed.missing_directories {
             // The directory shows the managers which node this is. If this user may not create it, the engine does.
             let _ = std::fs::create_dir_all(directory);
         }
     }
+    removed_volumes::mark_external_volumes(&mut stack);
     let part = choices.finish(&project, &mut stack, &cluster);
     let wait_seconds = args.wait_timeout.filter(|seconds| *seconds > 0);
     let mut deployment = StackDeployment {
@@ -213,17 +219,23 @@ pub(super) async fn deploy(
         },
         auth: args.auth,
         notes: placed.notes,
+        report: ChangeReport {
+            advice,
+            includes_plan: purpose != Purpose::Up,
+        },
         unset_variables: deployed::unset_variables(&findings),
     };
     deployment.notes.extend(choices.notes);
-    if purpose != Purpose::Up && !review.has_obstacles() {
-        one_off::adapt(&mut deployment, &project, &cluster, &daemon, context).await?;
-    }
+    let definition = if purpose != Purpose::Up && !review.has_obstacles() {
+        one_off::adapt(&mut deployment, &project, &cluster, &daemon, context).await?
+    } else {
+        None
+    };
     deployment.run_after(review, &daemon, context).await?;
-    if purpose != Purpose::Up || args.dry_run {
-        return Ok(());
+    if purpose == Purpose::Up && !args.dry_run {
+        addresses::print(&project.compose_name, args.quiet, &daemon, context).await?;
     }
-    addresses::print(&project.compose_name, args.quiet, &daemon, context).await
+    Ok(definition)
 }
 
 /// Treats each service as if it had `pull_policy: never`.

@@ -2,8 +2,9 @@
 
 use std::{convert::Infallible, path::PathBuf, time::Duration};
 
-use muster_proto::v1;
+use muster_proto::v1::{self, deploy_stack_request::Target};
 use muster_types::{
+    container::ContainerSpec,
     parse::{self, EnvEntry},
     runs::RUN_LEASE,
     task_state::TaskState,
@@ -11,7 +12,11 @@ use muster_types::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    commands::exec, connect::Daemon, context::Context, error::Error, format::progress::Progress,
+    commands::exec,
+    connect::{Daemon, retry},
+    context::Context,
+    error::Error,
+    format::progress::Progress,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,11 +81,28 @@ pub struct Args {
     pub command: Vec<String>,
 }
 
+/// What Compose files say about a service. A run uses it in place of the deployed spec.
+#[derive(Debug)]
+pub(in crate::commands) struct RunDefinition {
+    pub stack: String,
+    /// The service with its dependencies.
+    pub spec: v1::StackSpec,
+    pub container: ContainerSpec,
+}
+
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    run_with(args, None, context).await
+}
+
+pub(in crate::commands) async fn run_with(
+    args: Args,
+    definition: Option<RunDefinition>,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let attached = [("--interactive", args.interactive), ("--tty", args.tty)];
     crate::flags::apart(("--detach", args.detach), &attached)?;
     if args.detach {
-        return detach(args, context).await;
+        return detach(args, definition, context).await;
     }
     let Args {
         detach: _,
@@ -97,22 +119,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut entrypoint_args = Vec::new();
     if with_entrypoint {
-        let container = daemon.service(&service).await?.spec.task.container;
+        let container = match &definition {
+            Some(definition) => definition.container.clone(),
+            None => daemon.service(&service).await?.spec.task.container,
+        };
         if container.entrypoint.is_empty() {
             entrypoint_args = std::mem::take(&mut command);
         } else if !container.clears_entrypoint() {
             command = [container.entrypoint, command].concat();
         }
     }
-    let id = daemon
-        .jobs()
-        .create_run(v1::JobRequest {
-            service,
-            detached: None,
-        })
-        .await?
-        .into_inner()
-        .service_id;
+    let request = v1::JobRequest {
+        service,
+        detached: None,
+    };
+    let id = create_job(request, definition, &daemon).await?.service_id;
     let work = async {
         tokio::select! {
             started = started(&daemon, &id, context) => started?,
@@ -150,7 +171,39 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     result
 }
 
-async fn detach(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+async fn create_job(
+    request: v1::JobRequest,
+    definition: Option<RunDefinition>,
+    daemon: &Daemon,
+) -> Result<v1::JobChanged, Error> {
+    let Some(definition) = definition else {
+        return Ok(daemon.jobs().create_run(request).await?.into_inner());
+    };
+    let run = v1::StackRun {
+        spec: Some(definition.spec),
+        service: request.service,
+        detached: request.detached,
+    };
+    let request = v1::DeployStackRequest {
+        stack: definition.stack,
+        target: Some(Target::Run(run)),
+        restore_secrets: false,
+    };
+    let send = async || -> Result<v1::DeployStackResponse, Error> {
+        let response = daemon.stacks().deploy_stack(request.clone()).await;
+        Ok(response?.into_inner())
+    };
+    let response = retry::when_overtaken(send).await?;
+    response.run.ok_or_else(|| {
+        Error::Failed("the leader has created no run; upgrade the managers".to_owned())
+    })
+}
+
+async fn detach(
+    args: Args,
+    definition: Option<RunDefinition>,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let (env, warnings) =
         crate::spec::env::collect(&args.env_file, &args.env, context.environment)?;
     context.out.warn(&warnings);
@@ -164,7 +217,7 @@ async fn detach(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }),
     };
     let daemon = context.connect().await?;
-    let created = daemon.jobs().create_run(request).await?.into_inner();
+    let created = create_job(request, definition, &daemon).await?;
     let name = created.detached_name;
     context.out.note(format_args!(
         "`muster service ps {name}` shows its result, and `muster service logs {name}` its output"

@@ -25,7 +25,7 @@ use prost::Message as _;
 
 use super::{
     deployed,
-    deployment::{Deployment, DeploymentFlags},
+    deployment::{ChangeReport, Deployment, DeploymentFlags},
     files::{FileFlags, usable},
     objects,
     review::Review,
@@ -34,7 +34,7 @@ use super::{
 use crate::connect::context_file::ContextFile;
 use crate::{
     commands::registry::auth_flag::{AuthFlag, DeployCredentials},
-    connect::{Daemon, retry},
+    connect::Daemon,
     context::Context,
     error::Error,
 };
@@ -121,6 +121,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         resolve_image: args.resolve_image,
         auth: args.auth,
         notes: Vec::new(),
+        report: ChangeReport::default(),
         unset_variables: deployed::unset_variables(&findings),
     };
     deployment.run_after(review, &daemon, context).await
@@ -166,23 +167,39 @@ pub(in crate::commands) struct StackDeployment {
     pub auth: AuthFlag,
     /// Notes that are printed after the plan.
     pub notes: Vec<String>,
+    pub report: ChangeReport,
     /// The variables that the files use, and that are not set on this machine.
     pub unset_variables: BTreeSet<String>,
 }
 
 impl StackDeployment {
-    /// Returns the plan of the deployment, and changes nothing in the cluster.
-    pub(in crate::commands) async fn plan(
+    /// Pushes the images, and returns the spec for a single run. The deployment then builds nothing again.
+    pub(in crate::commands) async fn prepare_run(
+        &mut self,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<v1::StackSpec, Error> {
+        let spec = self.spec(daemon, context).await?;
+        self.push_images(daemon, context).await?;
+        self.builds.clear();
+        Ok(spec)
+    }
+
+    async fn spec(
         &self,
         daemon: &Daemon,
         context: &mut Context<'_>,
-    ) -> Result<v1::StackPlan, Error> {
-        let request = self.request_for_plan(daemon, context).await?;
-        let send = async || {
-            let response = daemon.stacks().plan_stack(request.clone()).await;
-            Ok(response?.into_inner())
-        };
-        retry::when_overtaken(send).await
+    ) -> Result<v1::StackSpec, Error> {
+        daemon.check_leader_version().await?;
+        let specs = self.stack.services.values().map(|service| &service.spec);
+        let images = specs.map(|spec| spec.task.container.image.as_str());
+        let credentials = self.auth.credentials(images, daemon, context).await?;
+        Ok(stack_spec(self, &credentials))
+    }
+
+    async fn push_images(&self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
+        super::build::build_and_push(&self.builds, daemon, context).await?;
+        super::build::provide_unbuilt_images(&self.stack, &self.builds, daemon, context).await
     }
 
     pub(super) async fn request(
@@ -190,14 +207,9 @@ impl StackDeployment {
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<v1::DeployStackRequest, Error> {
-        daemon.check_leader_version().await?;
-        let stack = &self.stack;
-        let specs = stack.services.values().map(|service| &service.spec);
-        let images = specs.map(|spec| spec.task.container.image.as_str());
-        let credentials = self.auth.credentials(images, daemon, context).await?;
         let request = v1::DeployStackRequest {
-            stack: stack.name.clone(),
-            target: Some(Target::Spec(stack_spec(self, &credentials))),
+            stack: self.stack.name.clone(),
+            target: Some(Target::Spec(self.spec(daemon, context).await?)),
             restore_secrets: false,
         };
         if request.encoded_len() > REQUEST_BYTES_MAX {
@@ -214,16 +226,15 @@ impl StackDeployment {
     /// Pushes the images and deploys the stack. Commands call [`Self::run_after`], which also makes dry runs.
     pub(super) async fn run(self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
         let request = self.request(daemon, context).await?;
+        self.push_images(daemon, context).await?;
         let stack = &self.stack;
-        let builds = &self.builds;
-        super::build::build_and_push(builds, daemon, context).await?;
-        super::build::provide_unbuilt_images(stack, builds, daemon, context).await?;
         let mut notes = self.notes;
         notes.extend(volume_notes::notes(stack, daemon).await?);
         let deployment = Deployment {
             request,
             flags: self.flags,
             notes,
+            report: self.report,
         };
         let Some(limit) = self.wait_timeout else {
             return deployment.run(daemon, context).await;

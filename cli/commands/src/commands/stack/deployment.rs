@@ -70,6 +70,15 @@ impl DeploymentFlags {
     }
 }
 
+/// What a deployment prints only if it changes something.
+#[derive(Debug, Default)]
+pub(in crate::commands) struct ChangeReport {
+    /// Warnings about the text of the files. They are also printed if the managers reject the deployment.
+    pub advice: Vec<String>,
+    /// The plan and the result are printed only then too.
+    pub includes_plan: bool,
+}
+
 /// A request to deploy or roll back a stack, and how to report it.
 #[derive(Debug)]
 pub(super) struct Deployment {
@@ -77,16 +86,29 @@ pub(super) struct Deployment {
     pub(super) flags: DeploymentFlags,
     /// Notes for the plan besides those of the managers.
     pub(super) notes: Vec<String>,
+    pub(super) report: ChangeReport,
 }
 
 impl Deployment {
-    pub(super) async fn run(self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
+    pub(super) async fn run(
+        mut self,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
         self.flags.check()?;
         if self.flags.dry_run {
             return self.try_out(Review::default(), daemon, context).await;
         }
+        let outcome = self.begin(daemon, context).await;
+        if outcome.as_ref().is_ok_and(|accepted| accepted.unchanged) {
+            self.flags.quiet |= self.report.includes_plan;
+        } else {
+            for warning in &self.report.advice {
+                context.out.note(warning);
+            }
+        }
+        let accepted = outcome?;
         let stack = &self.request.stack;
-        let accepted = self.begin(daemon, context).await?;
         let plan = accepted.plan.unwrap_or_default();
         if !self.flags.quiet {
             for line in plan::lines(&self.request, &plan, &self.notes)? {

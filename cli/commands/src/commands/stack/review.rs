@@ -7,14 +7,17 @@
 use std::collections::BTreeMap;
 
 use muster_archive::LocalImage;
-use muster_compose::{Findings, Severity, finding};
+use muster_compose::{
+    Finding, Findings, Severity,
+    finding::{self, FindingKind},
+};
 use muster_proto::v1::{self, deploy_stack_request::Target};
 use muster_types::obstacles;
 
 use super::{
     build,
     deploy::StackDeployment,
-    deployment::{Deployment, DeploymentFlags, PlanFormat, json},
+    deployment::{ChangeReport, Deployment, DeploymentFlags, PlanFormat, json},
     volume_notes,
 };
 use crate::{connect::Daemon, context::Context, error::Error, out::Out};
@@ -50,9 +53,22 @@ impl Review {
     }
 
     /// Prints the warnings about the files, and keeps the errors as obstacles.
-    pub(in crate::commands) fn add_findings(&mut self, findings: &Findings, out: &mut Out) {
+    ///
+    /// `of_text` has the findings that follow from the text of the files alone. Their advice is returned and not
+    /// printed, because it is old news if the deployment changes nothing.
+    pub(in crate::commands) fn add_findings(
+        &mut self,
+        findings: &Findings,
+        of_text: &[Finding],
+        out: &mut Out,
+    ) -> Vec<String> {
         self.has_file_errors |= findings.has_errors();
-        for finding in finding::summarized(findings.list()) {
+        let (advice, others): (Vec<_>, Vec<_>) = findings.list().into_iter().partition(|finding| {
+            finding.level != Severity::Error
+                && finding.kind == FindingKind::Other
+                && of_text.contains(finding)
+        });
+        for finding in finding::summarized(others) {
             if finding.level == Severity::Error {
                 self.obstacles.push(finding.to_string());
             } else {
@@ -60,6 +76,8 @@ impl Review {
                 self.warnings.push(finding.to_string());
             }
         }
+        let advice = finding::summarized(advice);
+        advice.iter().map(ToString::to_string).collect()
     }
 
     pub(in crate::commands) fn warn(&mut self, warnings: &[String], out: &mut Out) {
@@ -129,6 +147,10 @@ impl StackDeployment {
         if !self.flags.dry_run && !review.has_obstacles() {
             return self.run(daemon, context).await;
         }
+        for warning in &self.report.advice {
+            context.out.note(warning);
+            review.warnings.push(warning.clone());
+        }
         if review.needs_trial(self.flags) {
             let prepared = self.prepare_trial(&mut review, daemon, context).await;
             if let Some(deployment) = review.note(prepared) {
@@ -160,19 +182,8 @@ impl StackDeployment {
             request,
             flags: self.flags,
             notes,
+            report: ChangeReport::default(),
         })
-    }
-
-    /// Returns the request for the plan of this deployment. It builds the images, and pushes none.
-    pub(super) async fn request_for_plan(
-        &self,
-        daemon: &Daemon,
-        context: &mut Context<'_>,
-    ) -> Result<v1::DeployStackRequest, Error> {
-        let mut review = Review::default();
-        let deployment = self.prepare_trial(&mut review, daemon, context).await?;
-        review.fail_on_obstacles()?;
-        Ok(deployment.request)
     }
 }
 

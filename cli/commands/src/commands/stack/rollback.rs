@@ -3,7 +3,7 @@
 
 use muster_proto::v1::{self, deploy_stack_request::Target};
 
-use super::deployment::{Deployment, DeploymentFlags};
+use super::deployment::{ChangeReport, Deployment, DeploymentFlags};
 use crate::{context::Context, error::Error};
 
 /// Return a stack to an earlier revision, with its secrets and configs
@@ -39,6 +39,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         },
         flags: args.flags,
         notes: Vec::new(),
+        report: ChangeReport::default(),
     };
     deployment.run(&context.connect().await?, context).await
 }

@@ -22,8 +22,9 @@ use muster_types::{
     placement::Placement,
     privileges::{self, Privileges},
     project::{
-        FILES_LABEL, PROJECT_LABEL, SOURCE_LABEL, VOLUMES_FROM_LABEL, created::CREATED_LABEL,
-        stopped::STOPPED_LABEL,
+        EXTERNAL_VOLUMES_LABEL, FILES_LABEL, PROJECT_LABEL, SOURCE_LABEL, VOLUMES_FROM_LABEL,
+        created::CREATED_LABEL,
+        stopped::{STOP_TIMEOUT_LABEL, STOPPED_LABEL},
     },
     project_containers::{
         CONTAINER_NAME_LABEL, EXPOSE_LABEL, IMAGE_HEALTH_LABEL, IMAGE_PORTS_LABEL,
@@ -43,12 +44,14 @@ use muster_types::{
 const DERIVED_LABELS: &[&str] = &[
     CREATED_LABEL,
     IMAGE_HEALTH_LABEL,
+    EXTERNAL_VOLUMES_LABEL,
     IMAGE_LABEL,
     IMAGE_PORTS_LABEL,
     PROJECT_LABEL,
     SERVICE_KEY_LABEL,
     SHARES_ALIASES_LABEL,
     STACK_LABEL,
+    STOP_TIMEOUT_LABEL,
 ];
 
 /// Labels of a service, each with the key that it stores.

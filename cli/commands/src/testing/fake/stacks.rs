@@ -21,6 +21,7 @@ impl Stacks for FakeDaemon {
     ) -> RpcResult<v1::DeployStackResponse> {
         self.world().deployed.push(request.into_inner());
         Ok(Response::new(v1::DeployStackResponse {
+            run: None,
             plan: None,
             revision: 1,
             unchanged: true,

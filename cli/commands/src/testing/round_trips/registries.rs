@@ -318,7 +318,8 @@ fn each_service_of_a_stack_gets_the_credentials_of_its_registry() {
             .into_iter()
             .filter_map(|request| match request.target? {
                 v1::deploy_stack_request::Target::Spec(spec) => Some(spec),
-                v1::deploy_stack_request::Target::RollbackTo(_) => None,
+                v1::deploy_stack_request::Target::RollbackTo(_)
+                | v1::deploy_stack_request::Target::Run(_) => None,
             });
         let logins = specs
             .flat_map(|spec| spec.services)
