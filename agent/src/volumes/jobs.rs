@@ -9,6 +9,7 @@
 
 mod command;
 mod dumps;
+mod listener;
 mod peer;
 mod pipefail;
 mod restored_path;

@@ -21,7 +21,7 @@ use muster_types::mount::VolumeOptions;
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    JobHost, command,
+    JobHost, command, listener,
     run::on_disk,
     verification::{STABLE_AFTER, wait_for_step},
 };
@@ -60,13 +60,16 @@ impl JobHost {
         status.send_modify(|status| status.set_state(State::Ready));
 
         let order = wait_for_step(orders, Step::Check).await?;
-        // The managers fail the restore if a task exits meanwhile.
-        sleep(STABLE_AFTER).await;
         for (load, paths) in order.loads.iter().zip(&all_paths) {
             let task = load.task_id.parse().ok();
             let container = task.and_then(|task| self.volumes.containers.get(task));
             let container =
                 container.ok_or("the task that loads the dump has stopped; try again")?;
+            // The managers fail the restore if the task exits meanwhile.
+            if load.exposes_port {
+                listener::wait(&*self.volumes.executor, &container).await;
+            }
+            sleep(STABLE_AFTER).await;
             let dump = paths.staging.join(DUMP_FILE);
             command::load(&*self.volumes.executor, &container, &load.command, &dump)
                 .await

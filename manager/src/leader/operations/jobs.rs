@@ -25,6 +25,7 @@ use muster_proto::v1::{
 };
 use muster_types::{
     backup::{BackupMethod, BackupPolicy, SettingsSource},
+    endpoint::Protocol,
     schedule::TIME_ZONE_DEFAULT,
     task::Task,
     task_state::TaskState,
@@ -72,7 +73,10 @@ pub(super) fn common_fields(state: &State, operation: &VolumeOperation) -> v1::V
         .enumerate()
         .zip(operation.run_ids())
     {
+        let service = state.service(load.service);
+        let ports = service.map_or_else(Vec::new, |service| service.spec.exposed_ports());
         job.loads.push(v1::DumpLoad {
+            exposes_port: ports.iter().any(|range| range.protocol == Protocol::Tcp),
             volume: load.volume.clone(),
             scratch_volume: verification::scratch_name(operation.spec.id, index),
             command: load.command.clone(),

@@ -1,7 +1,7 @@
 //! Turns the dumps of a restore into data, before the restore replaces anything.
 //!
 //! For each dump, a single run of the volume's service starts on an empty scratch volume. It is isolated like the run
-//! of a [verification]. The steps are:
+//! of a [verification], but gets the project's files as a first deployment would. The steps are:
 //!
 //! | Step | What happens |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! The application keeps its present data until the last step. So no client sees an empty or a half-loaded database,
 //! and a failure loses nothing.
 
-use muster_types::{id::ServiceId, mount::Mount, service::ServiceSpec};
+use muster_types::{file::FileLayout, id::ServiceId, mount::Mount, service::ServiceSpec};
 
 use super::verification;
 use crate::state::{OperationSpec, State, VolumeOperation};
@@ -35,10 +35,25 @@ pub(crate) fn run_spec(
         verification::isolated_run(state, service, operation.id, run, operation.writer()?);
     let scratch = verification::scratch_name(operation.id, index);
     let container = &mut spec.task.container;
-    for mount in std::mem::take(&mut container.mounts) {
+    let original = &service.spec.task.container;
+    for (number, mount) in std::mem::take(&mut container.mounts)
+        .into_iter()
+        .enumerate()
+    {
         let is_loaded = mounted
             .iter()
             .any(|volume| volume.mount.target == mount.target && volume.name == load.volume);
+        // The server needs its configuration to set up the data, and the volume that has it may be lost.
+        if !is_loaded && original.seeds(&mount) {
+            let files = original.files.iter();
+            let seeds =
+                files.filter(|file| file.layout == FileLayout::Seed && mount.is_at(&file.target));
+            container.files.extend(seeds.cloned());
+            let name = format!("{scratch}-{number}");
+            let source = verification::scratch_volume(&name, mount.volume_part(), true);
+            container.mounts.push(Mount { source, ..mount });
+            continue;
+        }
         if !is_loaded {
             container
                 .mounts
@@ -66,7 +81,7 @@ mod tests {
     use std::sync::Arc;
 
     use muster_types::{
-        file::SealedContent,
+        file::{FileKind, FileMount, SealedContent},
         id::{NodeId, OperationId},
         parse,
     };
@@ -80,10 +95,20 @@ mod tests {
     #[test]
     fn a_dump_is_loaded_on_a_scratch_volume_before_any_task_stops() {
         let mut service = fixture::service(1);
-        let mounts = ["source=db,target=/db", "source=uploads,target=/uploads"];
+        let mounts = [
+            "source=db,target=/db",
+            "source=uploads,target=/uploads",
+            "source=conf,target=/conf",
+        ];
         let container = &mut service.spec.task.container;
         container.mounts = mounts.map(|text| parse::mount(text).expect("valid")).into();
         container.stop_signal = Some("SIGINT".to_owned());
+        let seed = FileMount {
+            target: "/conf".to_owned(),
+            layout: FileLayout::Seed,
+            ..FileMount::new(FileKind::Secret, "archive")
+        };
+        container.files = vec![seed.clone()];
         service.template = Arc::new(service.spec.template());
         let options = RestoreOptions {
             loads: vec![DumpLoad {
@@ -119,10 +144,10 @@ mod tests {
             .iter()
             .filter_map(Mount::data_source)
             .collect();
-        assert_eq!(
-            sources,
-            [verification::scratch_name(operation.id, 0).as_str()]
-        );
+        let scratch = verification::scratch_name(operation.id, 0);
+        let seeded = format!("{scratch}-2");
+        assert_eq!(sources, [scratch.as_str(), seeded.as_str()]);
+        assert_eq!(container.files, [seed]);
         assert!(container.is_verification());
         assert_eq!(container.stop_signal.as_deref(), Some("SIGINT"));
     }
