@@ -24,6 +24,7 @@ pub mod default_backups;
 pub mod driver;
 pub mod dumps;
 pub mod groups;
+pub mod lost_homes;
 pub mod moves;
 pub mod origins;
 pub mod returns;

@@ -8,7 +8,7 @@ use muster_core::{
     cluster::liveness::ClusterView,
     state::{BackupStore, OperationSpec, RestoredPath, State, StoredBackup},
     volumes::{
-        operations::{groups, moves::VolumeGroup},
+        operations::{groups, lost_homes, moves::VolumeGroup},
         owners,
     },
 };
@@ -76,7 +76,7 @@ impl VolumesApi {
             volumes: &group,
             status: &repository,
         };
-        let wants_files = needs_data && request.command.is_none();
+        let wants_files = path.is_some() || (needs_data && request.command.is_none());
         let (backup, mut warnings) = replica
             .read(|state| choose(state, &listing, &request.backup_id, wants_files, is_grouped))?;
         let loads_dump = backup.is_dump && needs_data;
@@ -325,7 +325,7 @@ fn left_out_warnings(
 }
 
 /// Returns the node to restore to. A volume stays on its node while that node is up, unless the user names another
-/// one.
+/// one. Otherwise it stays with its stack.
 pub(super) fn restore_target(
     view: ClusterView<'_>,
     volumes: &[String],
@@ -351,5 +351,6 @@ pub(super) fn restore_target(
             )));
         }
     }
-    target_node(view, &group, named)
+    let node = named.or_else(|| lost_homes::successor(view, name));
+    target_node(view, &group, node)
 }

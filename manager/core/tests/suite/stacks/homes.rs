@@ -10,7 +10,7 @@ use muster_core::{
         homes::Application,
         operations::{
             driver::{self, JobReport, JobState},
-            moves, stack_moves,
+            lost_homes, moves, stack_moves,
         },
     },
 };
@@ -339,6 +339,19 @@ fn services_without_data_outlive_the_home_together_and_rejoin_it_at_the_next_up(
     assert!(notes.contains("node n1: cache.1, web.1"), "{notes}");
     assert_eq!(cluster.nodes_of(&["db", "files", "cache", "web"]), [1]);
     assert!(cluster.plan("shop", SHOP).begin.is_none());
+}
+
+#[test]
+fn the_volumes_of_a_lost_home_are_restored_where_its_other_tasks_run() {
+    let mut cluster = Cluster::with_shop();
+    cluster.world.set_liveness(node_id(1), NodeState::Down);
+    cluster.settle();
+    assert_eq!(cluster.nodes_of(&["cache", "web"]), [2]);
+    let volumes = cluster.world.state.volumes().pinned();
+    let targets: Vec<_> = volumes
+        .map(|volume| lost_homes::successor(view(&cluster.world), &volume.name))
+        .collect();
+    assert_eq!(targets, [Some(node_id(2)); 2]);
 }
 
 #[test]
