@@ -101,6 +101,32 @@ pub(super) fn around(lists: &[VolumeBackups], anchor: &v1::StoredBackup) -> v1::
     stack_backup
 }
 
+/// Returns two volumes of one group that have been backed up together, but whose parts are not of one moment.
+/// `group_of` returns the volumes that a task writes together with one volume.
+pub(super) fn torn_group(
+    stack_backup: &v1::StackBackup,
+    group_of: impl Fn(&str) -> Vec<String>,
+) -> Option<(String, String)> {
+    for part in &stack_backup.parts {
+        let Some(backup) = &part.backup else {
+            continue;
+        };
+        for member in group_of(&part.volume) {
+            let member_part = stack_backup
+                .parts
+                .iter()
+                .find(|other| other.volume == member);
+            let member_backup = member_part.and_then(|other| other.backup.as_ref());
+            if backup.others.contains(&member)
+                && member_backup.is_none_or(|other| other.moment != backup.moment)
+            {
+                return Some((part.volume.clone(), member));
+            }
+        }
+    }
+    None
+}
+
 /// Returns the anchor of the latest time at which every current volume was backed up. A later backup of only some
 /// volumes does not count.
 pub(super) fn latest_anchor(lists: &[VolumeBackups]) -> Option<&v1::StoredBackup> {
@@ -170,6 +196,26 @@ mod tests {
             .map(v1::StackBackup::backup_ids)
             .collect();
         assert_eq!(ids, [["db0", "files3"], ["db4", "files7"]]);
+    }
+
+    #[test]
+    fn a_group_that_lacks_a_part_of_its_moment_is_torn() {
+        let mut lists = [
+            list("db", 0, &[(100, 1), (200, 2)]),
+            list("redo", 0, &[(100, 1)]),
+        ];
+        for (list, other) in lists.iter_mut().zip(["redo", "db"]) {
+            for Candidate { backup, .. } in &mut list.backups {
+                backup.moment = backup.created_at.to_string();
+                backup.others = vec![other.to_owned()];
+            }
+        }
+        let together = |_: &str| vec!["db".to_owned(), "redo".to_owned()];
+        let backups = all(&lists);
+        assert_eq!(torn_group(&backups[0], together), None);
+        let torn = torn_group(&backups[1], together);
+        assert_eq!(torn, Some(("db".to_owned(), "redo".to_owned())));
+        assert_eq!(torn_group(&backups[1], |name| vec![name.to_owned()]), None);
     }
 
     #[test]

@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_core::{
     cluster::liveness::ClusterView,
     state::{OperationSpec, State},
-    volumes::{self, backup_settings, node_name, operations::moves::VolumeGroup},
+    volumes::{
+        self, backup_settings, node_name,
+        operations::{groups, moves::VolumeGroup},
+    },
 };
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::NodeState, parse::QuotedInput, show, stack::owner};
@@ -39,6 +42,7 @@ impl VolumesApi {
         let sources = replica.read(|state| volumes_of(state, source_stack))?;
         let listing = self.list_stack(&sources, &request.store).await?;
         let mut backup = choose(&listing, source_stack, &request.backup_id)?;
+        replica.read(|state| check_groups(state, &backup, source_stack))?;
         let targets = replica
             .read(|state| match_volumes(state, (source_stack, &sources), (stack, &all_targets)));
         let mut warnings = listing.warnings.clone();
@@ -131,6 +135,19 @@ fn choose(listing: &StackListing, stack: &str, id: &str) -> Result<v1::StackBack
             "several backups begin with {id}; give more of the id"
         ))),
     }
+}
+
+/// Rejects a backup that would give one task the files of different moments.
+fn check_groups(state: &State, backup: &v1::StackBackup, stack: &str) -> Result<(), Status> {
+    let group_of = |name: &str| groups::written_with(state, name);
+    let Some((volume, other)) = moments::torn_group(backup, group_of) else {
+        return Ok(());
+    };
+    Err(Status::failed_precondition(format!(
+        "a task writes volumes {volume} and {other} together, and backup {} does not have them from one moment; \
+         choose another from `muster stack backups {stack}` with --backup",
+        backup.short_id()
+    )))
 }
 
 /// Rejects a backup that the user has not named if a part of it has shrunk. Warns of later backups of single volumes.
@@ -293,18 +310,18 @@ fn restore_specs(
     let state = view.state;
     let named = chosen_node(state, &request.node)?;
     let is_up = |node: &NodeId| view.liveness.of(*node) == NodeState::Ready;
-    let mut groups: BTreeMap<(Option<NodeId>, String), Vec<RestorePart>> = BTreeMap::new();
+    let mut by_place: BTreeMap<(Option<NodeId>, String), Vec<RestorePart>> = BTreeMap::new();
     for (store, part) in parts {
         check_local(state, &part.target)?;
         let node = state
             .volumes()
             .get(&part.target)
             .and_then(|volume| volume.node);
-        groups.entry((node, store)).or_default().push(part);
+        by_place.entry((node, store)).or_default().push(part);
     }
-    let mut home = groups.keys().filter_map(|(node, _)| *node).find(is_up);
+    let mut home = by_place.keys().filter_map(|(node, _)| *node).find(is_up);
     let mut specs = Vec::new();
-    for ((node, store), parts) in &groups {
+    for ((node, store), parts) in &by_place {
         let volumes: Vec<String> = parts.iter().map(|part| part.target.clone()).collect();
         let is_lost = !node.as_ref().is_some_and(is_up);
         let suitable_home =

@@ -152,12 +152,17 @@ impl<'a> Listing<'a> {
         Ok((backup, warnings))
     }
 
-    /// Returns the last backup of the whole group, if this one was made alone.
+    /// Returns the last backup of the whole group, if this one was made without the group.
     pub(crate) fn last_group_backup(
         &self,
         backup: &v1::StoredBackup,
     ) -> Option<&'a v1::StoredBackup> {
-        if !backup.others.is_empty() {
+        // Other volumes of its stack do not count.
+        if backup
+            .others
+            .iter()
+            .any(|other| self.volumes.contains(other))
+        {
             return None;
         }
         self.status.backups.iter().rfind(|candidate| {

@@ -125,6 +125,11 @@ fn describe(backup: &v1::StackBackup, now: Timestamp) -> Vec<String> {
             describe_spread(spread)
         ));
     }
+    if backup.parts.iter().any(|part| part.volume != part.target) {
+        lines.push(
+            "passwords and settings in the restored data are those of the other stack".to_owned(),
+        );
+    }
     lines.push(
         "the tasks of these volumes restart, and the present data is kept as former data"
             .to_owned(),

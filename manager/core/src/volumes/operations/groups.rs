@@ -46,7 +46,7 @@ pub fn backed_up_with(state: &State, policies: &Policies, name: &str) -> Vec<Str
 /// Returns the volumes that a scheduled backup of `name` captures, beginning with that one: its group, and the other
 /// volumes of its stack that are on its node and have the same schedule.
 ///
-/// A volume whose last backup has failed stays with its group alone, so it does not fail the backups of the others.
+/// A group with a volume whose last backup has failed stays alone, so it does not fail the backups of the others.
 #[must_use]
 pub fn scheduled_with(state: &State, policies: &Policies, name: &str) -> Vec<String> {
     let group = backed_up_with(state, policies, name);
@@ -56,21 +56,26 @@ pub fn scheduled_with(state: &State, policies: &Policies, name: &str) -> Vec<Str
     else {
         return group;
     };
-    let Some(stack) = owner(&volume.labels) else {
+    // A manager of version 0.3 rejects the restore of a group whose backup has further volumes.
+    let Some(stack) = owner(&volume.labels).filter(|_| state.is_upgraded()) else {
         return group;
     };
+    let mut failed_groups = BTreeSet::new();
+    for other in state.volumes().pinned() {
+        let record = state.operations().record(&subject(&other.name));
+        if record.is_some_and(|record| record.failure.is_some()) {
+            failed_groups.extend(backed_up_with(state, policies, &other.name));
+        }
+    }
     let mut candidates = Vec::new();
     for other in state.volumes().pinned() {
-        let other_subject = subject(&other.name);
         let is_in_step = policies
-            .get(&other_subject)
+            .get(&subject(&other.name))
             .is_some_and(|(other_policy, _)| other_policy.is_in_step_with(policy));
-        let record = state.operations().record(&other_subject);
-        let has_failed = record.is_some_and(|record| record.failure.is_some());
         if owner(&other.labels) == Some(stack)
             && other.node == volume.node
             && is_in_step
-            && !has_failed
+            && !failed_groups.contains(&other.name)
         {
             candidates.push(other.name.clone());
         }
