@@ -157,7 +157,14 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
 fn check_path(repository: &IndexedRepository, root: &Node, path: &str) -> RusticResult<()> {
     let mut subtree = root.subtree;
     let mut directory = PathBuf::from("/");
+    let mut is_link = false;
     for name in Path::new(path) {
+        if is_link {
+            return Err(record_error(crate::JobError::Other(format!(
+                "{} is a symbolic link in the backup, and is not followed; write the path that it leads to",
+                directory.display()
+            ))));
+        }
         let children = match subtree {
             Some(tree) => repository.get_tree(&tree)?.nodes,
             None => Vec::new(),
@@ -180,6 +187,7 @@ fn check_path(repository: &IndexedRepository, root: &Node, path: &str) -> Rustic
             ))));
         };
         subtree = child.subtree;
+        is_link = child.is_symlink();
         directory.push(name);
     }
     Ok(())

@@ -6,6 +6,7 @@
 //!
 //! The leader makes every change to a volume. These commands send the requests and show the responses.
 
+mod backup_copy;
 pub mod backups;
 pub mod create;
 pub mod export;

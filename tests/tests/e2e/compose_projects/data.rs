@@ -90,6 +90,7 @@ fn one_file_comes_back_while_its_task_runs() {
         &laptop,
         "mkdir store; admin backup-store add nas $PWD/store >password; admin up -p shop
         admin exec shop_web sh -c 'mkdir /uploads/2027; echo old | tee /uploads/2027/a /uploads/b'
+        admin exec shop_web ln -s 2027 /uploads/current
         admin volume backup shop_uploads
         admin volume verify --command 'echo found $(cat /uploads/b)' shop_uploads
         admin exec shop_web sh -c 'rm -r /uploads/2027; echo new | tee /uploads/b /same-container'
@@ -99,7 +100,9 @@ fn one_file_comes_back_while_its_task_runs() {
         holds shop_web /uploads/b old; holds shop_web /same-container new
         admin exec shop_web sh -c 'grep new /uploads/b.before-restore-*'
         admin volume restore shop_uploads --path b --as copy
-        [ \"$(admin volume export copy | tar -xO)\" = old ]",
+        [ \"$(admin volume export copy | tar -xO)\" = old ]
+        admin volume export shop_uploads --from latest --path 2027 found.tar
+        mkdir found; tar -xf found.tar -C found; grep old found/2027/a; [ ! -e found/b ]",
     );
     assert!(said.contains("found old"), "{said}");
     assert!(
@@ -108,6 +111,15 @@ fn one_file_comes_back_while_its_task_runs() {
     );
     let restore = "admin volume restore shop_uploads --path";
     laptop.fails(&format!("{restore} 2027/typo"), "its /2027 has a;");
+    laptop.fails(
+        &format!("{restore} current/a"),
+        "/current is a symbolic link",
+    );
+    laptop.fails(
+        "admin volume export shop_uploads --from latest --path typo typo.tar",
+        "the backup has no",
+    );
+    laptop.until("[ ! -e typo.tar ] && [ -z \"$(admin volume ls | grep muster-export)\" ]");
     laptop.fails(
         &format!("{restore} ../b"),
         "names nothing inside the volume",
@@ -122,7 +134,7 @@ services:
     stop_grace_period: 1s
     command: [sh, -c, "sleep 1; touch /db/rows /db/ready; exec sleep 9999"]
     healthcheck: {test: [CMD, test, -e, /db/ready], interval: 200ms, start_period: 30s}
-    volumes: ["db:/db"]
+    volumes: ["db:/db", "./db.conf:/etc/db.conf"]
   web: {<<: *app, stop_grace_period: 1s, volumes: ["uploads:/uploads"]}
 volumes:
   uploads: {}
@@ -131,7 +143,7 @@ volumes:
       backup:
         store: nas
         command: gzip </db/rows
-        restore_command: test -e /db/ready && gunzip >>/db/rows
+        restore_command: test -e /db/ready && grep strict /etc/db.conf && gunzip >>/db/rows
 "#;
 
 #[muster_lab::test(full(embedded), release(docker), lease = 15)]
@@ -139,6 +151,7 @@ fn a_dump_is_restored_in_one_step_also_after_its_host_is_lost() {
     require!(busybox::present());
     let mut laptop = laptop(&engine::real());
     laptop.write("compose.yml", &format!("{QUICK}{DUMPS}"));
+    laptop.write("db.conf", "strict\n");
     let manager = laptop.cluster[0].node_id();
     run(
         &laptop,
@@ -168,4 +181,39 @@ fn a_dump_is_restored_in_one_step_also_after_its_host_is_lost() {
         "admin stack restore shop --yes; holds shop_db /db/rows orders; holds shop_web /uploads/a photo",
     );
     laptop.until("[ -z \"$(admin volume ls | grep muster-verify)\" ]");
+}
+
+/// The health check passes while the database still sets up its directory, as with a temporary server.
+const EARLY_HEALTH: &str = r#"
+services:
+  db:
+    <<: *app
+    stop_grace_period: 1s
+    command: [sh, -c, "[ -e /db/rows ] || { sleep 6; : >/db/rows; }; exec httpd -f -p 5432"]
+    healthcheck: {test: [CMD, "true"], interval: 200ms}
+    expose: ["5432"]
+    volumes: ["db:/db"]
+volumes:
+  db: {x-muster: {backup: {store: nas, command: cat /db/rows, restore_command: "cat >>/db/rows"}}}
+"#;
+
+#[muster_lab::test(full(embedded), release(docker))]
+fn a_dump_waits_until_the_real_server_listens() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    laptop.write("compose.yml", &format!("{QUICK}{EARLY_HEALTH}"));
+    run(
+        &laptop,
+        "mkdir store; admin backup-store add nas $PWD/store >password; admin up -p shop",
+    );
+    laptop.until("admin exec shop_db test -e /db/rows");
+    run(
+        &laptop,
+        "admin exec shop_db sh -c 'echo orders >/db/rows'; admin stack backup shop
+        admin exec shop_db sh -c 'echo later >/db/rows'
+        admin stop -p shop; admin stack restore shop --yes; admin start -p shop",
+    );
+    laptop.until("[ \"$(admin exec shop_db cat /db/rows)\" = orders ]");
+    let export = "admin volume export shop_db --from latest | tar -xO ./dump";
+    assert_eq!(laptop.ok(export).trim(), "orders");
 }

@@ -2,7 +2,7 @@
 //! or to standard output.
 //!
 //! A regular file is replaced atomically, so a failed export leaves an existing archive as it was. The archive is never
-//! written to a terminal.
+//! written to a terminal. With `--from`, the archive is that of a [temporary copy](super::backup_copy) of a backup.
 
 use std::{
     fs::{self, File},
@@ -12,9 +12,10 @@ use std::{
 
 use muster_proto::v1::{self, volume::State};
 use muster_types::show;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
-use super::{former, is_pinned};
+use super::{backup_copy::BackupCopy, former, is_pinned};
 use crate::{
     connect::Daemon,
     context::Context,
@@ -27,18 +28,44 @@ use crate::{
 /// Write the files of a volume as a tar archive
 ///
 /// The archive has numeric owners, modes, times, links and extended attributes. Stop a database
-/// first: files that change during the export may not fit together.
+/// first: files that change during the export may not fit together. With --from, the files come from a
+/// backup. A node restores them to a temporary volume, which is removed afterwards.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume export shop_db db.tar
-  muster volume export shop_db | zstd > db.tar.zst")]
+  muster volume export shop_db | zstd > db.tar.zst
+  muster volume export shop_uploads --from latest --path 2027/invoice.pdf | tar -xO > invoice.pdf")]
 pub struct Args {
-    /// Export the copy on this node (default: the current data)
+    /// Export the copy on this node (default: the current data); with --from, restore to this node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     /// Export former data; VOLUME@ID names one item of `muster volume ls --former`
     #[arg(long)]
     pub former: bool,
+    /// Export a backup: an id from `muster volume backups`, or latest
+    #[arg(
+        long,
+        value_name = "BACKUP",
+        conflicts_with = "former",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
+    )]
+    pub from: Option<String>,
+    /// Export only this file or directory of the backup; the path begins at the root of the volume
+    #[arg(
+        long,
+        value_name = "PATH",
+        requires = "from",
+        conflicts_with = "former"
+    )]
+    pub path: Option<String>,
+    /// Store of the backup (default: the volume's, or the only one)
+    #[arg(
+        long,
+        value_name = "STORE",
+        requires = "from",
+        conflicts_with = "former"
+    )]
+    pub store: Option<String>,
     /// Write the archive to this file, like FILE
     #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
     pub output: Option<PathBuf>,
@@ -53,37 +80,83 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let file = args
         .output
-        .or(args.file)
-        .filter(|file| file != Path::new("-"));
+        .as_deref()
+        .or(args.file.as_deref())
+        .filter(|file| *file != Path::new("-"));
     if file.is_none() && io::stdout().is_terminal() {
         return Err(Error::Usage(
             "standard output is a terminal; name a file, or redirect the archive".to_owned(),
         ));
     }
     let daemon = context.connect().await?;
+    if args.from.is_some() {
+        return export_backup(&daemon, &args, file, context).await;
+    }
     let node = args.node.as_deref();
     let source = if args.former {
         find_former_data(&daemon, &args.name, node, context.out).await?
     } else {
         find_volume_data(&daemon, &args.name, node, context.out).await?
     };
+    write_archive(&daemon, &args.name, source, file, context.out).await
+}
+
+/// Exports a temporary copy of a backup, and removes that copy however the export ends.
+async fn export_backup(
+    daemon: &Daemon,
+    args: &Args,
+    file: Option<&Path>,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let backup_id = args.from.clone().filter(|backup| backup != "latest");
+    let request = v1::RestoreVolumeRequest {
+        name: args.name.clone(),
+        store: args.store.clone().unwrap_or_default(),
+        backup_id: backup_id.unwrap_or_default(),
+        node: args.node.clone().unwrap_or_default(),
+        ..v1::RestoreVolumeRequest::default()
+    };
+    let copy = BackupCopy::begin(daemon, request, args.path.as_deref()).await?;
+    let export = async {
+        copy.wait(daemon, context).await?;
+        let source = find_volume_data(daemon, &copy.name, None, context.out).await?;
+        write_archive(daemon, &args.name, source, file, context.out).await
+    };
+    let outcome = tokio::select! {
+        outcome = export => outcome,
+        _ = interrupt.recv() => Err(Error::Failed("interrupted".to_owned())),
+        _ = terminate.recv() => Err(Error::Failed("terminated".to_owned())),
+    };
+    context.out.leave_live(&[]);
+    copy.remove(daemon, context.out).await;
+    outcome
+}
+
+/// Receives the archive, and writes it to `file`, or else to standard output.
+async fn write_archive(
+    daemon: &Daemon,
+    name: &str,
+    source: ExportSource,
+    file: Option<&Path>,
+    out: &mut Out,
+) -> Result<(), Error> {
     let response = daemon.volume_data().export(source.request).await?;
     let export = Export {
-        name: &args.name,
+        name,
         expected_bytes: source.size_bytes,
         chunks: response.into_inner(),
     };
     let Some(path) = file else {
-        export
-            .copy(context.out, |bytes, out| out.bytes(bytes))
-            .await?;
-        return context.out.flush();
+        export.copy(out, |bytes, out| out.bytes(bytes)).await?;
+        return out.flush();
     };
-    let is_device_or_pipe = fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file());
+    let is_device_or_pipe = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
     if is_device_or_pipe {
-        write_directly(export, &path, context.out).await
+        write_directly(export, path, out).await
     } else {
-        write_atomically(export, &path, context.out).await
+        write_atomically(export, path, out).await
     }
 }
 

@@ -317,7 +317,7 @@ async fn begin_restore(
     Err(rejection.into())
 }
 
-async fn send_restore(
+pub(super) async fn send_restore(
     daemon: &Daemon,
     request: v1::RestoreVolumeRequest,
     path: Option<&str>,

@@ -300,7 +300,7 @@ pub(super) fn report_result(
 
 /// Shows the progress until the operation has failed, or until it is done and its tasks are ready. The wait for the
 /// tasks lasts at most [`START_TIMEOUT`].
-async fn poll_until_finished(
+pub(super) async fn poll_until_finished(
     daemon: &Daemon,
     mut operation: v1::VolumeOperation,
     is_quiet: bool,
