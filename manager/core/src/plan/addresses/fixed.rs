@@ -185,6 +185,8 @@ mod tests {
             .services
             .insert(service.spec.name.clone(), Arc::new(service));
         let stack = Stack {
+            latest_move: None,
+            was_together: false,
             name: "shop".to_owned(),
             revisions: vec![StackRevision {
                 number: 1,
