@@ -16,7 +16,7 @@ use crate::{
     Dialect,
     finding::{Findings, Location},
     words,
-    yaml::{Map, Node, SizeBudget, Value},
+    yaml::{Map, Node, SizeBudget, Value, typed},
 };
 
 /// Properties of the file that a value is in.
@@ -292,7 +292,8 @@ fn mapping(map: &mut Map, key: &str, path: &str, findings: &mut Findings) {
     for (name, value) in node.as_map_mut().into_iter().flatten() {
         let at = value.at;
         if let Value::Text(text) = &mut value.value {
-            let is_number = text.is_plain && !text.is_replaced && is_rewritten(&text.text);
+            let is_number =
+                text.is_plain && !text.is_replaced && typed::is_rewritten_number(&text.text);
             if key == "environment" && is_number {
                 // The value may be a password.
                 let text = format!(
@@ -323,16 +324,16 @@ fn command(
     }
     let words = match dialect {
         Dialect::Swarm => words::split(line),
-        Dialect::Compose => words::split_as_compose(line).map(|command| {
-            if let Some(operator) = command.operator {
-                let text = format!(
-                    "the command ends before {operator}, as in `docker compose`, because no shell runs it; \
-                     write sh -c '...' around it"
-                );
+        Dialect::Compose => match words::split_as_compose(line) {
+            // The line stays a string. It is an error only if it remains in a service that is deployed.
+            Ok(command) if command.cut_at.is_some() => return,
+            Ok(command) => Ok(command.words),
+            Err(_) => words::split(line).inspect(|_| {
+                let text = "muster accepts this command, but `docker compose` rejects it; put each word with a \
+                            parenthesis or a backtick in quotes";
                 findings.warning(at, path, text);
-            }
-            command.words
-        }),
+            }),
+        },
     };
     node.value = match words {
         Ok(words) => Value::List(words.into_iter().map(|word| Node::text(at, word)).collect()),
@@ -341,6 +342,32 @@ fn command(
             Value::Null
         }
     };
+}
+
+/// Reports each command of a service that Docker Compose would cut short. Its first part could exit with 0, and count
+/// as the success of the whole.
+pub(crate) fn reject_cut_commands(
+    service: &mut Map,
+    path: &str,
+    is_deployed: bool,
+    findings: &mut Findings,
+) {
+    for key in ["command", "entrypoint"] {
+        let Some(node) = service.get_mut(key) else {
+            continue;
+        };
+        let Some(Ok(command)) = node.as_text().map(words::split_as_compose) else {
+            continue;
+        };
+        if is_deployed && let Some(operator) = command.cut_at {
+            let text = format!(
+                "no shell runs the command, so `docker compose` drops everything from {operator} on; write \
+                 sh -c '...' around it, put that word in quotes, or remove the rest"
+            );
+            findings.error(node.at, &format!("{path}.{key}"), text);
+        }
+        node.value = Value::Null;
+    }
 }
 
 fn env_file(node: &mut Node, origin: &FileContext) {
@@ -379,26 +406,6 @@ fn extra_hosts(map: &mut Map) {
     node.value = Value::List(list);
 }
 
-/// Returns whether docker changes the notation of a number, such as `0440` and `1.10`.
-#[must_use]
-pub fn is_rewritten(text: &str) -> bool {
-    let digits = text.trim_start_matches(['-', '+']);
-    if !digits.starts_with(|c: char| c.is_ascii_digit()) {
-        return false;
-    }
-    let is_in_base = ["0x", "0o", "0b"].iter().any(|base| {
-        digits
-            .strip_prefix(base)
-            .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_hexdigit()))
-    });
-    let plain = text.replace('_', "");
-    let written = match plain.parse::<i128>() {
-        Ok(whole) => Some(whole.to_string()),
-        Err(_) => plain.parse::<f64>().ok().map(|number| number.to_string()),
-    };
-    is_in_base || written.is_some_and(|written| written != text)
-}
-
 fn build(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Findings) {
     wrap(node, "context");
     let Some(map) = node.as_map_mut() else { return };
@@ -421,41 +428,6 @@ fn build(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Findi
             .filter(|context| context.as_text().is_some_and(|text| !text.contains(':')))
         {
             origin.absolute(context);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_that_docker_rewrites() {
-        for text in [
-            "0440",
-            "1.10",
-            "1e3",
-            "1_000",
-            "0x1F",
-            "08",
-            "1000000.0",
-            "+1",
-        ] {
-            assert!(is_rewritten(text), "{text}");
-        }
-        for text in [
-            "0",
-            "440",
-            "1.5",
-            "-1",
-            "1.2.3",
-            "22:22",
-            "abc",
-            "0x",
-            "2024-01-01",
-            "1a",
-        ] {
-            assert!(!is_rewritten(text), "{text}");
         }
     }
 }

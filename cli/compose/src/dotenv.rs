@@ -103,6 +103,10 @@ impl<'a> DotenvParser<'a> {
         line
     }
 
+    fn warn(&mut self, line: u32, text: impl Into<String>) {
+        self.parsed.warnings.push((line, text.into()));
+    }
+
     /// Reads an empty line, a comment or a variable. It consumes input also if it fails.
     fn entry(&mut self) -> Result<(), String> {
         self.rest = self
@@ -128,15 +132,23 @@ impl<'a> DotenvParser<'a> {
         }
         let value = match after_name.strip_prefix(['=', ':']) {
             Some(rest) => {
-                self.rest = rest.trim_start_matches(is_space);
+                self.rest = rest;
                 Some(self.value(name)?)
             }
             None => {
+                if after_name.is_empty() && self.dialect == Dialect::Compose {
+                    let text = "muster reads the name in the last line, but `docker compose` misreads it; end the \
+                                file with a line break";
+                    self.warn(self.line, text);
+                }
                 self.take_line();
                 self.outer.get(name, &self.parsed.variables)
             }
         };
-        if !self.budget.take(1, value.as_ref().map_or(0, String::len)) {
+        if !self
+            .budget
+            .take_expanded(1, value.as_ref().map_or(0, String::len))
+        {
             return Err(SizeBudget::expansion_error());
         }
         if let Some(value) = value {
@@ -146,6 +158,8 @@ impl<'a> DotenvParser<'a> {
     }
 
     fn value(&mut self, name: &str) -> Result<String, String> {
+        let is_after_space = self.rest.starts_with(is_space);
+        self.rest = self.rest.trim_start_matches(is_space);
         if let Some(quote @ ('"' | '\'')) = self.rest.chars().next() {
             return self.quoted(quote, name);
         }
@@ -153,6 +167,13 @@ impl<'a> DotenvParser<'a> {
         let text = self.take_line();
         // Only a space inside of the value begins a comment, so `COLOR=#fff` has a value.
         let text = text.split_once(" #").map_or(text, |(value, _)| value);
+        if text.contains("\t#") || (is_after_space && text.starts_with('#')) {
+            let warning = format!(
+                "the # and the text after it belong to the value of {name}, as in `docker compose`; put the \
+                 value in quotes, or the comment into a line of its own"
+            );
+            self.warn(line, warning);
+        }
         self.expand(text.trim_end(), line)
     }
 
@@ -180,7 +201,7 @@ impl<'a> DotenvParser<'a> {
             let text = format!(
                 "the text after the closing quote of {name} is not part of the value; put the whole value in quotes"
             );
-            self.parsed.warnings.push((line, text));
+            self.warn(line, text);
         }
         match quote {
             '\'' => Ok(value.replace("\\'", "'")),
@@ -196,8 +217,10 @@ impl<'a> DotenvParser<'a> {
         let value = interpolate::expand(text, self.dialect, &lookup, self.budget, &mut notes)
             .map_err(|wrong| wrong.to_string())?;
         for note in notes {
-            if let InterpolationWarning::Unset(name) = note {
-                self.parsed.unset.push((line, name));
+            match note {
+                InterpolationWarning::Unset(name) => self.parsed.unset.push((line, name)),
+                InterpolationWarning::Multiline => self.warn(line, interpolate::MULTILINE_WARNING),
+                InterpolationWarning::Differs(_) => {}
             }
         }
         Ok(value)

@@ -21,7 +21,12 @@ pub enum InterpolationWarning {
     /// `docker stack deploy` reads this variable in another way. Holds the part that it reads
     /// differently.
     Differs(String),
+    /// A variable does not end in its line. [`MULTILINE_WARNING`] is the message.
+    Multiline,
 }
+
+pub const MULTILINE_WARNING: &str = "muster accepts a default of several lines, but `docker compose` rejects it; put \
+                                     the lines into a variable of an env file";
 
 /// Reason why a string cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,8 +43,6 @@ pub enum InterpolationError {
     Malformed(String),
     #[error("there are more than {DEPTH_MAX} variables inside of each other; simplify the value")]
     Deep,
-    #[error("{0} does not end in its line; put the lines into a variable of an env file")]
-    Multiline(String),
     #[error("{}", SizeBudget::expansion_error())]
     TooLarge,
 }
@@ -237,19 +240,18 @@ impl Interpolator<'_> {
 
     /// Splits the input after the operator of the variable `whole` into the word and what follows its closing brace.
     fn split_word<'t>(
-        &self,
+        &mut self,
         whole: &str,
         input: &'t str,
     ) -> Result<(&'t str, &'t str), InterpolationError> {
         let end = match self.dialect {
             Dialect::Swarm => balanced_end(input),
-            Dialect::Compose => compose_end(input),
+            Dialect::Compose => compose_end(input).or_else(|| {
+                balanced_end(input).inspect(|_| self.notes.push(InterpolationWarning::Multiline))
+            }),
         };
         match end {
             Some(end) => Ok((&input[..end], &input[end + 1..])),
-            None if balanced_end(input).is_some() => {
-                Err(InterpolationError::Multiline(shown(whole)))
-            }
             None => Err(InterpolationError::Open(shown(whole))),
         }
     }
@@ -292,14 +294,11 @@ mod tests {
             ("${X:-{{.Name}}}", "x", "x}"),
             ("${X:-{}} ${X}!", "x x!", "x!"),
             ("${X:-${1}}", "x", "x"),
+            ("${GONE:-a\nb}", "a\nb", "a\nb"),
         ] {
             assert_eq!(read_as(text, Dialect::Swarm).as_deref(), Ok(swarm));
             assert_eq!(read_as(text, Dialect::Compose).as_deref(), Ok(compose));
         }
-        assert_eq!(
-            read_as("${GONE:-a\nb}", Dialect::Compose),
-            Err(InterpolationError::Multiline("${GONE:-a".to_owned()))
-        );
     }
 
     #[test]

@@ -6,6 +6,9 @@
 //!
 //! The dialect of Compose has the rules of `docker compose` itself, where those differ: an empty key keeps the earlier
 //! value, an entry that a list has already is not appended, and some lists have another identity.
+//! `differences` warns of the results that remain different.
+
+mod differences;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -14,8 +17,10 @@ use std::{
 
 use muster_types::file::{FileKind, FileMount};
 
+pub use self::differences::MergeHistory;
 use crate::{
     Dialect,
+    finding::Findings,
     yaml::{Map, MergeTag, Node, Value},
 };
 
@@ -92,7 +97,6 @@ impl MergeContext {
             (MergeContext::Service, "dns_opt" | "security_opt") => {
                 MergeContext::Keyed(MergeKey::Whole)
             }
-            (MergeContext::Service, "extra_hosts") => MergeContext::Other,
             (MergeContext::Service, "devices") => MergeContext::Keyed(MergeKey::Device),
             (MergeContext::Service, "env_file") => MergeContext::Keyed(MergeKey::Field("path")),
             _ => self.common_below(key),
@@ -246,16 +250,26 @@ fn subnets(base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
 }
 
 /// Keeps only the last of the entries with the same identity, as Docker Compose does also within one file.
-pub fn remove_duplicates(node: &mut Node, spot: MergeContext) {
+pub fn remove_duplicates(node: &mut Node, spot: MergeContext, path: &str, findings: &mut Findings) {
     match (&mut node.value, spot) {
-        // Muster's own keys report their duplicates.
-        (_, MergeContext::Extension | MergeContext::Other) => {}
+        // Muster's own keys report their duplicates, and a host can have several addresses.
+        (
+            _,
+            MergeContext::Extension | MergeContext::Other | MergeContext::Keyed(MergeKey::Host),
+        ) => {}
         (Value::Map(map), _) => {
             for (key, child) in map {
-                remove_duplicates(child, spot.compose_below(key));
+                let path = format!("{path}.{key}");
+                remove_duplicates(
+                    child,
+                    spot.compose_below(key),
+                    path.trim_start_matches('.'),
+                    findings,
+                );
             }
         }
         (Value::List(list), MergeContext::Keyed(identity)) => {
+            differences::check_spellings(list.iter(), identity, path, findings);
             *list = keyed(Vec::new(), std::mem::take(list), identity);
         }
         (Value::Null | Value::Text(_) | Value::List(_), _) => {}

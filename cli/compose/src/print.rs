@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use crate::{
-    Project, canonical,
-    yaml::{Map, Node, Scalar, Value},
+    Project,
+    yaml::{Map, Node, Scalar, Value, typed},
 };
 
 impl Project {
@@ -26,11 +26,15 @@ impl Project {
         out
     }
 
-    /// Returns the project without `version`, which chooses between formats that are merged now.
+    /// Returns the selected services of the project. `version` is left out, because its formats are merged now.
     fn printed(&self) -> Node {
         let mut root = self.root.clone();
         if let Some(map) = root.as_map_mut() {
             map.remove("version");
+            // The env files of these services have not been read.
+            if let Some(services) = map.get_mut("services").and_then(Node::as_map_mut) {
+                services.retain(|key, _| !self.selected.unselected.contains(key));
+            }
         }
         root
     }
@@ -106,7 +110,7 @@ fn is_safe(text: &str) -> bool {
 /// Returns whether a string stands for the same number, boolean or string without quotes. The value
 /// of a variable can have any form.
 fn is_literal(text: &Scalar) -> bool {
-    let is_exact = || is_json(&text.text) && !canonical::is_rewritten(&text.text);
+    let is_exact = || is_json(&text.text) && !typed::is_rewritten_number(&text.text);
     text.is_plain && (!text.is_replaced || is_exact())
 }
 

@@ -27,13 +27,13 @@ use std::{
 
 use muster_types::parse::QuotedInput;
 
-pub use self::include::NamedInclude;
+pub use self::include::{NameOrigin, NamedInclude};
 use self::selection::{SelectedKeys, ServiceSelection};
 use crate::{
     ProjectInputs,
-    canonical::FileContext,
+    canonical::{self, FileContext},
     finding::{Findings, Location},
-    merge::{self, MergeContext, merge},
+    merge::{self, MergeContext, MergeHistory, merge},
     similar::nearest,
     variables::{NAME_VARIABLE, Variables},
     yaml::{Map, MergeTag, Node, SizeBudget, Value},
@@ -167,6 +167,7 @@ struct ProjectLoader<'a> {
     content_variables: ContentVariables,
     included_variables: environment::IncludedVariables<'a>,
     included_settings: include::IncludedSettings,
+    merge_history: MergeHistory,
     /// The chain of files that are being included or extended, from the outermost one. It shows cycles.
     open_files: Vec<PathBuf>,
     /// See [`Project::is_complete`].
@@ -186,16 +187,28 @@ impl Project {
         inputs: &dyn ProjectInputs,
         findings: &mut Findings,
     ) -> Self {
-        let project = Self::load_as(request, None, inputs, findings);
+        let mut project = Self::load_as(request, None, inputs, findings);
         // The standard input cannot be read a second time.
         let is_repeatable = request.files.iter().all(|path| path.as_os_str() != "-");
-        if request.dialect == Dialect::Swarm || project.name().is_none() || !is_repeatable {
+        if request.dialect == Dialect::Swarm || !is_repeatable {
             return project;
         }
-        // The files can use their own `name` as the variable `COMPOSE_PROJECT_NAME`. It is known only now, so they are
-        // loaded again.
-        *findings = Findings::default();
-        Self::load_as(request, Some(&project.compose_name), inputs, findings)
+        if project.name().is_some() {
+            // The files can use their own `name` as the variable `COMPOSE_PROJECT_NAME`. It is known only now, so they
+            // are loaded again.
+            *findings = Findings::default();
+            project = Self::load_as(request, Some(&project.compose_name), inputs, findings);
+        }
+        if inputs.variable(discovery::ENV_FILES_VARIABLE).is_some() {
+            let former_inputs = discovery::WithoutEnvFiles(inputs);
+            let former = Self::load_as(request, None, &former_inputs, &mut Findings::default());
+            if former.compose_name != project.compose_name {
+                let former_name =
+                    NamedInclude::of_project(former.compose_name, NameOrigin::DefaultEnvFile);
+                project.named_includes.push(former_name);
+            }
+        }
+        project
     }
 
     /// Loads the project once. `name` is the name that an earlier pass has found in the files.
@@ -218,6 +231,7 @@ impl Project {
             content_variables: ContentVariables::default(),
             included_variables: environment::IncludedVariables::default(),
             included_settings: include::IncludedSettings::default(),
+            merge_history: MergeHistory::default(),
             open_files: Vec::new(),
             is_complete: true,
         };
@@ -251,7 +265,7 @@ impl Project {
         let mut root = loader.load_files(&files, &scope);
         merge::settle(&mut root);
         if request.dialect == Dialect::Compose {
-            merge::remove_duplicates(&mut root, MergeContext::Root);
+            merge::remove_duplicates(&mut root, MergeContext::Root, "", loader.findings);
             portability::check_name(chosen_name.as_deref(), &root, loader.findings);
         }
         empty::remove(&mut root);
@@ -263,14 +277,11 @@ impl Project {
             (None, Some(name)) if !name.is_empty() => {
                 let former_name = loader
                     .former_name
-                    .filter(|former_name| *former_name != name);
-                (
-                    name,
-                    former_name
-                        .map(NamedInclude::of_directory)
-                        .into_iter()
-                        .collect(),
-                )
+                    .filter(|former_name| *former_name != name)
+                    .map(|former_name| {
+                        NamedInclude::of_project(former_name, NameOrigin::Directory)
+                    });
+                (name, former_name.into_iter().collect())
             }
             (None, Some(_) | None) => (default_name, loader.included_settings.named),
         };
@@ -287,6 +298,7 @@ impl Project {
         }
         let inactive = remove_inactive_services(&mut root, &profiles);
         let selected = request.selection.apply(&mut root, named_keys);
+        reject_cut_commands(&mut root, &selected, loader.findings);
         let mounted_secrets = crate::build::secret_keys(&root, None);
         build_only.retain(|key| !mounted_secrets.contains(key));
 
@@ -314,7 +326,7 @@ impl Project {
         Self {
             compose_name,
             named_includes,
-            is_complete: loader.is_complete,
+            is_complete: loader.is_complete && !loader.budget.is_exceeded(),
             root,
             inactive,
             selected,
@@ -348,6 +360,21 @@ fn services(root: &mut Node) -> impl Iterator<Item = &mut Map> {
         .into_iter()
         .flat_map(Map::values_mut)
         .filter_map(Node::as_map_mut)
+}
+
+/// Reports the commands of selected services that Docker Compose would cut short.
+fn reject_cut_commands(root: &mut Node, selected: &SelectedKeys, findings: &mut Findings) {
+    for (key, service) in services_map(root).into_iter().flatten() {
+        if let Some(service) = service.as_map_mut() {
+            let is_deployed = !selected.unselected.contains(key);
+            canonical::reject_cut_commands(
+                service,
+                &format!("services.{key}"),
+                is_deployed,
+                findings,
+            );
+        }
+    }
 }
 
 /// Returns the profiles of the command line and of `COMPOSE_PROFILES`.
@@ -458,6 +485,7 @@ impl<'a> ProjectLoader<'a> {
             .map(|(path, _)| origin.path(&path.to_string_lossy()))
             .collect();
         let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
+        let mut earlier_bases = extends::EarlierBases::default();
         for ((path, location), absolute_path) in files.iter().zip(&absolute_paths) {
             let documents = self.read_documents(path, *location, scope);
             if *location == COMMAND_LINE && documents.is_empty() && self.findings.has_errors() {
@@ -467,10 +495,15 @@ impl<'a> ProjectLoader<'a> {
                 // In Docker Compose, a later file that changes a base does not change the services that extend it.
                 if self.dialect == Dialect::Compose {
                     document = self.with_includes(document, scope);
-                    self.resolve_extends(&mut document, scope, std::slice::from_ref(absolute_path));
+                    earlier_bases.check_and_add(&document, self.findings);
+                    let own_file = std::slice::from_ref(absolute_path);
+                    self.resolve_extends(&mut document, Some(&merged), scope, own_file);
                     portability::check_empty_keys(&document, &merged, self.findings);
                 }
-                merged = merge(merged, document, MergeContext::Root, self.dialect);
+                merged = self.merged(merged, document, MergeContext::Root, "");
+                if *location == COMMAND_LINE {
+                    self.merge_history.end_file();
+                }
                 if self.dialect == Dialect::Compose {
                     merge::settle(&mut merged);
                 }
@@ -478,9 +511,18 @@ impl<'a> ProjectLoader<'a> {
         }
         if self.dialect == Dialect::Swarm {
             merged = self.with_includes(merged, scope);
-            self.resolve_extends(&mut merged, scope, &absolute_paths);
+            self.resolve_extends(&mut merged, None, scope, &absolute_paths);
         }
         merged
+    }
+
+    /// Merges `later` over `earlier`, which are the values at `path`.
+    fn merged(&mut self, earlier: Node, later: Node, spot: MergeContext, path: &str) -> Node {
+        if self.dialect == Dialect::Compose {
+            self.merge_history
+                .check(&earlier, &later, spot, path, self.findings);
+        }
+        merge(earlier, later, spot, self.dialect)
     }
 
     /// Merges a project over the projects that it includes.
@@ -495,7 +537,7 @@ impl<'a> ProjectLoader<'a> {
             included_roots.reverse();
         }
         for included_root in included_roots {
-            root = merge(included_root, root, MergeContext::Root, self.dialect);
+            root = self.merged(included_root, root, MergeContext::Root, "");
         }
         root
     }

@@ -58,8 +58,8 @@ fn unclosed(opening: char, closing: char) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ComposeCommand {
     pub words: Vec<String>,
-    /// The operator of a shell, such as `|`, at which the command ends. The rest of the line is dropped.
-    pub operator: Option<char>,
+    /// The operator of a shell, such as `|`, after which text of the line is dropped.
+    pub cut_at: Option<char>,
 }
 
 /// Splits a command line like `docker compose`. `#` is an ordinary character, and `\n` and `\t` are escapes. A command
@@ -67,7 +67,7 @@ pub struct ComposeCommand {
 pub fn split_as_compose(text: &str) -> Result<ComposeCommand, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
-    let mut operator = None;
+    let mut cut_at = None;
     let mut rest = text.chars();
     while let Some(c) = rest.next() {
         match c {
@@ -86,14 +86,14 @@ pub fn split_as_compose(text: &str) -> Result<ComposeCommand, String> {
                 if c == '>' && word.as_deref().is_some_and(is_digits) {
                     word = None;
                 }
-                operator = Some(c);
+                cut_at = (!rest.as_str().trim().is_empty()).then_some(c);
                 break;
             }
             other => word.get_or_insert_default().push(other),
         }
     }
     words.extend(word);
-    Ok(ComposeCommand { words, operator })
+    Ok(ComposeCommand { words, cut_at })
 }
 
 fn ends_in_dollar(word: &str) -> bool {
@@ -156,7 +156,8 @@ mod tests {
             command.words,
             ["run", "#a", "bd\n", "c\\d", "$(e \"f\")", ""]
         );
-        assert_eq!(command.operator, Some('>'));
+        assert_eq!(command.cut_at, Some('>'));
+        assert_eq!(split_as_compose("run;\n").unwrap().cut_at, None);
         for text in [
             "a (b)",
             "a)",

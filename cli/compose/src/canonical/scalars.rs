@@ -1,8 +1,9 @@
 //! Gives single values the meaning that they have in Docker Compose. Only its dialect has this step.
 //!
-//! Each value is rewritten into the notation that the readers of [`crate::read`] know, so `scale: 0x10` becomes 16.
-//! Those readers accept some notations that Docker Compose rejects, and these get a warning. No message repeats a
-//! value, because it may be a password.
+//! A setting is rewritten into the notation that the readers of [`crate::read`] know, so `scale: 0x10` becomes 16.
+//! Those readers accept some notations that Docker Compose rejects, and these get a warning. A value that reaches the
+//! container, such as one of `environment`, always stays as written. No message repeats a value, because it may be a
+//! password.
 
 use muster_types::parse;
 
@@ -17,8 +18,8 @@ use crate::{
 /// The values that a key takes.
 #[derive(Clone, Copy, Debug)]
 enum ValueType {
-    /// A string, or any other scalar, which becomes a string.
-    Formatted,
+    /// Any scalar, which stays as written.
+    Verbatim,
     /// The same, except that Docker Compose rejects a boolean.
     StringOrNumber,
     String,
@@ -32,7 +33,7 @@ enum ValueType {
 /// list.
 const TYPED_KEYS: &[(ValueType, &[&str], &[&str])] = &[
     (
-        ValueType::Formatted,
+        ValueType::Verbatim,
         &["services.*"],
         &[
             "annotations.*",
@@ -44,7 +45,7 @@ const TYPED_KEYS: &[(ValueType, &[&str], &[&str])] = &[
             "sysctls.*",
         ],
     ),
-    (ValueType::Formatted, TOP_LEVEL_OBJECTS, &["labels.*"]),
+    (ValueType::Verbatim, TOP_LEVEL_OBJECTS, &["labels.*"]),
     (
         ValueType::StringOrNumber,
         &["services.*"],
@@ -208,7 +209,7 @@ fn rewrite(scalar: &mut Scalar, value_type: ValueType) -> Option<String> {
         ValueType::StringOrNumber if matches!(typed, TypedScalar::Boolean(_)) => {
             Some(rejected_by_compose("put it in quotes"))
         }
-        ValueType::Formatted | ValueType::StringOrNumber => formatted(scalar, typed),
+        ValueType::Verbatim | ValueType::StringOrNumber => verbatim(scalar, typed),
         ValueType::String => {
             (typed != TypedScalar::String).then(|| rejected_by_compose("put it in quotes"))
         }
@@ -226,22 +227,18 @@ fn rejected_by_compose(next_step: &str) -> String {
     format!("muster accepts this value, but `docker compose` rejects it; {next_step}")
 }
 
-fn formatted(scalar: &mut Scalar, typed: TypedScalar) -> Option<String> {
+fn verbatim(scalar: &mut Scalar, typed: TypedScalar) -> Option<String> {
     scalar.is_plain = false;
-    match typed {
-        TypedScalar::String => None,
-        TypedScalar::NotFinite => Some(rejected_by_compose("put it in quotes")),
-        TypedScalar::Timestamp => {
-            let text = "the date stays as written, but `docker compose` adds a time and a zone; put it in quotes";
-            Some(text.to_owned())
-        }
-        TypedScalar::Boolean(_) | TypedScalar::Integer(_) | TypedScalar::Float(_) => {
-            scalar.text = typed.formatted().filter(|text| *text != scalar.text)?;
-            let text = "the value is a number or a boolean, so it changes its notation as in `docker compose`; \
-                        put it in quotes to keep it as written";
-            Some(text.to_owned())
-        }
-    }
+    let is_rewritten = match typed {
+        TypedScalar::NotFinite => return Some(rejected_by_compose("put it in quotes")),
+        TypedScalar::String => false,
+        TypedScalar::Timestamp => true,
+        TypedScalar::Boolean(value) => value.to_string() != scalar.text,
+        TypedScalar::Integer(_) | TypedScalar::Float(_) => typed::is_rewritten_number(&scalar.text),
+    };
+    let text = "the value stays as written, but `docker compose` reads a number, a boolean or a date there, and \
+                changes its notation; put it in quotes";
+    is_rewritten.then(|| text.to_owned())
 }
 
 fn boolean(scalar: &mut Scalar) -> Option<String> {

@@ -4,13 +4,20 @@
 //! the working directory or above it. The project's directory is that of the first file, unless the command line
 //! names one. The search then begins there.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use muster_types::parse::{self, QuotedInput};
 
 use super::{COMMAND_LINE, Dialect, LoadRequest, ProjectLoader, ProjectScope};
-use crate::variables::{NAME_VARIABLE, Variables};
+use crate::{
+    ProjectInputs,
+    variables::{NAME_VARIABLE, Variables},
+};
 
+pub(super) const ENV_FILES_VARIABLE: &str = "COMPOSE_ENV_FILES";
 const DISABLE_VARIABLE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
 /// The names of a project's main file. The first one that exists counts.
@@ -36,6 +43,23 @@ pub(super) fn normalized(name: &str) -> String {
     name.trim_start_matches(['-', '_']).to_owned()
 }
 
+/// The caller's files and variables without `COMPOSE_ENV_FILES`, which version 0.3 ignored.
+pub(super) struct WithoutEnvFiles<'a>(pub(super) &'a dyn ProjectInputs);
+
+impl ProjectInputs for WithoutEnvFiles<'_> {
+    fn read(&self, path: &Path, max: u64) -> io::Result<Vec<u8>> {
+        self.0.read(path, max)
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        self.0.variable(name).filter(|_| name != ENV_FILES_VARIABLE)
+    }
+
+    fn dir(&self) -> io::Result<PathBuf> {
+        self.0.dir()
+    }
+}
+
 impl<'a> ProjectLoader<'a> {
     /// Returns the Compose files, and the directory and the variables with which they are read.
     pub(super) fn discover(
@@ -59,11 +83,13 @@ impl<'a> ProjectLoader<'a> {
         );
         let mut reads_dotenv = env_files.is_empty() && !self.is_dotenv_disabled(&variables);
 
-        // Without a file on the command line, the `.env` of the working directory may set `COMPOSE_FILE`.
+        // `..` is resolved, because the search would otherwise pass through the working directory.
+        let origin = self.origin(working_dir, false);
         let chosen_dir = request
             .project_dir
             .as_ref()
-            .map(|dir| working_dir.join(dir));
+            .map(|dir| origin.path(&working_dir.join(dir).to_string_lossy()));
+        // Without a file on the command line, the `.env` of the working directory may set `COMPOSE_FILE`.
         let first_dir = chosen_dir
             .clone()
             .unwrap_or_else(|| project_dir(&request.files, working_dir));
@@ -95,10 +121,7 @@ impl<'a> ProjectLoader<'a> {
             return paths.map(|path| working_dir.join(path)).collect();
         }
         let origin = self.origin(working_dir, false);
-        let paths = self
-            .inputs
-            .variable("COMPOSE_ENV_FILES")
-            .unwrap_or_default();
+        let paths = self.inputs.variable(ENV_FILES_VARIABLE).unwrap_or_default();
         paths
             .split(',')
             .filter(|path| !path.is_empty())
@@ -110,19 +133,19 @@ impl<'a> ProjectLoader<'a> {
         let Some(value) = variables.get(DISABLE_VARIABLE) else {
             return false;
         };
-        let lower_case = value.to_ascii_lowercase();
+        let is_on = matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "yes");
         if self.dialect == Dialect::Swarm {
-            return matches!(lower_case.as_str(), "1" | "true" | "yes");
+            return is_on;
         }
-        let is_disabled = parse::truth(&value);
-        if is_disabled.is_err() {
+        parse::truth(&value).unwrap_or_else(|_| {
             let text = format!(
-                "{DISABLE_VARIABLE} is {}; set it to true or false",
+                "muster reads {} in {DISABLE_VARIABLE} as {is_on}, but `docker compose` rejects it; set it to \
+                 true or false",
                 QuotedInput(&value)
             );
-            self.findings.error(COMMAND_LINE, "", text);
-        }
-        is_disabled.unwrap_or_default()
+            self.findings.warning(COMMAND_LINE, "", text);
+            is_on
+        })
     }
 
     /// Returns the files of a project whose command line names none.
@@ -158,7 +181,7 @@ impl<'a> ProjectLoader<'a> {
         let mut paths = names.into_iter().map(|name| dir.join(name));
         paths.find(|path| match self.inputs.read(path, 1) {
             Ok(_) => true,
-            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
         })
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use super::{Dialect, ProjectLoader, ProjectScope, services_map};
 use crate::{
-    finding::Location,
+    finding::{FindingKind, Findings, Location},
     merge::{self, MergeContext, merge},
     similar::nearest,
     yaml::{self, Map, Node},
@@ -36,11 +36,47 @@ fn base_of(name: &str, service: &Node) -> Option<BaseService> {
     })
 }
 
+/// For each service of a project's earlier files that extends a base in its own file, the key of that base.
+#[derive(Debug, Default)]
+pub(super) struct EarlierBases(BTreeMap<String, String>);
+
+impl EarlierBases {
+    /// Warns of mounts that `document` gives a base, and that do not reach the services which extend it. Then records
+    /// the bases of `document`.
+    pub(super) fn check_and_add(&mut self, document: &Node, findings: &mut Findings) {
+        let Some(services) = document.get("services").and_then(Node::as_map) else {
+            return;
+        };
+        for (name, base) in &self.0 {
+            let has_mounts = services
+                .get(name)
+                .is_some_and(|service| service.get("volumes").is_some());
+            if !has_mounts
+                && let Some(mounts) = services.get(base).and_then(|base| base.get("volumes"))
+            {
+                let text = format!(
+                    "service {name} does not get these mounts, because it has extended {base} in an earlier \
+                     file; add them to {name} if its data is there"
+                );
+                let path = format!("services.{base}.volumes");
+                findings.warning_of(FindingKind::DataLoss, mounts.key, &path, text);
+            }
+        }
+        for (name, service) in services {
+            if let Some(base) = base_of(name, service).filter(|base| base.file.is_none()) {
+                self.0.insert(name.clone(), base.service);
+            }
+        }
+    }
+}
+
 impl<'a> ProjectLoader<'a> {
     /// Resolves every `extends` of a project. `project_files` has the absolute paths of the project's own files.
+    /// `earlier` has the files that were merged before `root`.
     pub(super) fn resolve_extends(
         &mut self,
         root: &mut Node,
+        earlier: Option<&Node>,
         scope: &ProjectScope<'a>,
         project_files: &[PathBuf],
     ) {
@@ -69,7 +105,7 @@ impl<'a> ProjectLoader<'a> {
             if self.budget.is_exceeded() {
                 return;
             }
-            self.extend_service(&name, services, &mut loaded_files, scope);
+            self.extend_service(&name, services, earlier, &mut loaded_files, scope);
         }
     }
 
@@ -79,6 +115,7 @@ impl<'a> ProjectLoader<'a> {
         &mut self,
         name: &str,
         services: &mut Map,
+        earlier: Option<&Node>,
         loaded_files: &mut BTreeMap<PathBuf, Node>,
         scope: &ProjectScope<'a>,
     ) {
@@ -96,8 +133,7 @@ impl<'a> ProjectLoader<'a> {
                 break self.base_in_other_file(file, &base, loaded_files, scope);
             }
             if !services.contains_key(&base.service) {
-                self.report_missing_base(&base, services);
-                break None;
+                break self.base_in_earlier_file(&base, services, earlier);
             }
             if !visited.insert(base.service.clone()) {
                 let text = format!(
@@ -118,7 +154,7 @@ impl<'a> ProjectLoader<'a> {
                 keys.remove("extends");
             }
             if let Some(base) = merged_base.take() {
-                service = self.merged_over_base(service, base);
+                service = self.merged_over_base(&name, service, base);
             }
             let (nodes, bytes) = yaml::size(&service);
             if self.budget.take(nodes, bytes) {
@@ -132,17 +168,35 @@ impl<'a> ProjectLoader<'a> {
         }
     }
 
-    fn merged_over_base(&self, mut service: Node, mut base: Node) -> Node {
+    fn merged_over_base(&mut self, name: &str, mut service: Node, mut base: Node) -> Node {
         if self.dialect == Dialect::Swarm {
             return merge(base, service, MergeContext::Service, self.dialect);
         }
         // The tags of the base, and one on the service as a whole, only concern the earlier files.
         merge::settle(&mut base);
         let mark = std::mem::take(&mut service.mark);
+        let path = format!("services.{name}");
         Node {
             mark,
-            ..merge(base, service, MergeContext::Service, self.dialect)
+            ..self.merged(base, service, MergeContext::Service, &path)
         }
+    }
+
+    /// Returns a base without `file` that is not among the `services` of its own file.
+    fn base_in_earlier_file(
+        &mut self,
+        base: &BaseService,
+        services: &Map,
+        earlier: Option<&Node>,
+    ) -> Option<Node> {
+        let service = earlier.and_then(|root| root.get("services")?.get(&base.service));
+        if service.is_some() {
+            let text = "muster takes this base from an earlier file, but `docker compose` rejects it; add file:";
+            self.findings.warning(base.at, &base.path, text);
+        } else {
+            self.report_missing_base(base, services);
+        }
+        service.cloned()
     }
 
     /// Returns a base service from another file, with its own `extends` resolved.

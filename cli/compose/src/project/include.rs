@@ -21,16 +21,26 @@ pub struct NamedInclude {
     pub name: String,
     /// The keys of its services.
     pub services: BTreeSet<String>,
-    /// The name comes from the project's own directory, by way of `name: ${COMPOSE_PROJECT_NAME:-other}`.
-    pub is_from_directory: bool,
+    pub origin: NameOrigin,
+}
+
+/// Where version 0.3 has found a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameOrigin {
+    IncludedFile,
+    /// The project's directory, by way of `name: ${COMPOSE_PROJECT_NAME:-other}`.
+    Directory,
+    /// The project as it is without `COMPOSE_ENV_FILES`.
+    DefaultEnvFile,
 }
 
 impl NamedInclude {
-    pub(super) fn of_directory(name: String) -> Self {
+    /// Returns a former name that comes from the project itself.
+    pub(super) fn of_project(name: String, origin: NameOrigin) -> Self {
         Self {
             name,
             services: BTreeSet::new(),
-            is_from_directory: true,
+            origin,
         }
     }
 }
@@ -53,7 +63,7 @@ impl IncludedSettings {
             self.named.push(NamedInclude {
                 name,
                 services,
-                is_from_directory: false,
+                origin: NameOrigin::IncludedFile,
             });
         }
         let muster_keys = root.get("x-muster").and_then(Node::as_map);

@@ -111,16 +111,21 @@ impl<'a> ProjectLoader<'a> {
         }
     }
 
-    /// Returns what version 0.3 made of a `name` with `COMPOSE_PROJECT_NAME`. That variable was the directory's name.
+    /// Returns what version 0.3 made of a `name` with `COMPOSE_PROJECT_NAME`. It read the files twice. That variable
+    /// was first the directory's name, and then the first result.
     fn name_in_previous_release(&self, name: &Node, variables: &Variables<'_>) -> Option<String> {
         let text = name.as_text().filter(|text| text.contains(NAME_VARIABLE))?;
-        let mut variables = variables.clone();
-        variables.add(NAME_VARIABLE, self.directory_name.as_deref()?);
-        let lookup = |name: &str| variables.get(name);
-        let mut budget = SizeBudget::default();
-        let expanded =
-            interpolate::expand(text, self.dialect, &lookup, &mut budget, &mut Vec::new());
-        Some(discovery::normalized(&expanded.ok()?))
+        let mut former_name = self.directory_name.clone()?;
+        for _pass in 0..2 {
+            let mut variables = variables.clone();
+            variables.add(NAME_VARIABLE, &former_name);
+            let lookup = |name: &str| variables.get(name);
+            let mut budget = SizeBudget::default();
+            let expanded =
+                interpolate::expand(text, self.dialect, &lookup, &mut budget, &mut Vec::new());
+            former_name = discovery::normalized(&expanded.ok()?);
+        }
+        Some(former_name)
     }
 
     /// Reads a file within the project's limits. `location` is the place that names the file.
@@ -218,6 +223,10 @@ impl VariableReplacer<'_, '_> {
                 self.findings.warning(at, "", text);
             }
             InterpolationWarning::Differs(_) => {}
+            InterpolationWarning::Multiline => {
+                self.findings
+                    .warning(at, "", interpolate::MULTILINE_WARNING)
+            }
         }
     }
 }

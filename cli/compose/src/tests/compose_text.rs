@@ -3,7 +3,9 @@
 use expect_test::expect;
 
 use super::{FakeInputs, shown};
-use crate::{Dialect, Findings, LoadRequest, Project, yaml::Node};
+use crate::{
+    Dialect, Findings, LoadRequest, Project, project::selection::ServiceSelection, yaml::Node,
+};
 
 fn load_with(inputs: &FakeInputs, request: LoadRequest) -> (Project, String) {
     let request = LoadRequest {
@@ -87,7 +89,7 @@ services:
   web:
     image: a:1
     environment: {A: 0440, B: '0440', C: True}
-    command: 'run #1 "a\d" && other'
+    command: 'run #1 "a\d";'
     scale: 0x10
     mem_limit: .5g
     stop_grace_period: 1w
@@ -95,7 +97,7 @@ services:
 "#;
     let (project, said) = load(&FakeInputs::of(text));
     for (path, expected) in [
-        ("web.environment", "A=288|B=0440|C=true"),
+        ("web.environment", "A=0440|B=0440|C=True"),
         ("web.command", "run|#1|ad"),
         ("web.scale", "16"),
         ("web.mem_limit", "536870912"),
@@ -104,8 +106,8 @@ services:
         assert_eq!(value(&project, path), expected);
     }
     for words in [
-        "web.environment.A: the value is a number or a boolean",
-        "web.command: the command ends before &",
+        "web.environment.A: the value stays as written",
+        "web.environment.C: the value stays as written",
         "web.user: muster accepts this value",
     ] {
         assert!(said.contains(words), "{said}");
@@ -117,13 +119,13 @@ fn files_are_merged_as_compose_merges_them() {
     let first = "
 services:
   base: {image: 'a:1', hostname: first}
-  web: {extends: base, command: run, user: app, security_opt: ['label:user:a'], extra_hosts: ['db=192.0.2.1']}
+  web: {extends: base, command: run, user: app, security_opt: ['label:user:a']}
 networks: {default: {ipam: {config: [{subnet: 10.1.0.0/24}]}}}
 ";
     let second = "
 services:
   base: {hostname: second}
-  web: {command: null, user: null, security_opt: ['label:role:b'], extra_hosts: ['db=192.0.2.2']}
+  web: {command: null, user: null, security_opt: ['label:role:b']}
 networks: {default: {ipam: {config: [{subnet: 10.2.0.0/24}]}}}
 ";
     let (project, said) = load(&FakeInputs::of(first).file("compose.override.yml", second));
@@ -133,7 +135,6 @@ networks: {default: {ipam: {config: [{subnet: 10.2.0.0/24}]}}}
         ("web.command", ""),
         ("web.user", "app"),
         ("web.security_opt", "label:user:a|label:role:b"),
-        ("web.extra_hosts", "db=192.0.2.1|db=192.0.2.2"),
     ] {
         assert_eq!(value(&project, path), expected, "{path}");
     }
@@ -186,4 +187,179 @@ services:
     assert_eq!(value(&project, "web.hostname"), "flag-dotenv");
     assert_eq!(project.inactive.keys().collect::<Vec<_>>(), ["tool"]);
     assert!(project.named_includes.is_empty());
+}
+
+#[test]
+fn a_command_that_compose_would_cut_short_is_rejected_where_it_would_run() {
+    let text = "
+services:
+  job: {image: 'a:1', command: migrate && seed}
+  web: {image: 'a:1', command: a | b}
+  tool: {image: 'a:1', command: a > b, profiles: [tools]}
+";
+    let inputs =
+        FakeInputs::of(text).file("compose.override.yml", "services: {web: {command: serve}}");
+    let (_, said) = load(&inputs);
+    assert!(
+        said.contains("error: services.job.command: no shell runs"),
+        "{said}"
+    );
+    assert_eq!(said.lines().count(), 1, "{said}");
+
+    let selection = ServiceSelection {
+        names: vec!["web".to_owned()],
+        omits_dependencies: false,
+    };
+    let request = LoadRequest {
+        selection,
+        ..LoadRequest::default()
+    };
+    assert_eq!(load_with(&inputs, request).1, "");
+}
+
+#[test]
+fn what_only_compose_rejects_keeps_working_with_a_warning() {
+    let text = r#"
+services:
+  base: {image: 'a:1', command: python -c print(1), environment: {A: "${GONE:-a\nb}"}}
+"#;
+    let inputs = FakeInputs::of(text)
+        .file("compose.override.yml", "services: {web: {extends: base}}")
+        .file(".env", "GONE=set\n")
+        .variable("COMPOSE_DISABLE_ENV_FILE", "yes");
+    let (project, said) = load(&inputs);
+    assert_eq!(value(&project, "web.command"), "python|-c|print(1)");
+    assert_eq!(value(&project, "web.environment.A"), "a\nb");
+    assert_eq!(
+        said.matches("but `docker compose` rejects it").count(),
+        4,
+        "{said}"
+    );
+    assert!(!said.contains("error"), "{said}");
+}
+
+#[test]
+fn a_merge_with_another_result_than_in_compose_has_a_warning() {
+    for (earlier, later, path, expected, words) in [
+        (
+            "extra_hosts: [db=192.0.2.1, 'db=::1', c=192.0.2.3]",
+            "extra_hosts: [db=192.0.2.2]",
+            "web.extra_hosts",
+            "c=192.0.2.3|db=192.0.2.2",
+            "adds to them",
+        ),
+        (
+            "environment: [A=1, B=2]",
+            "environment: {A: !reset null}",
+            "web.environment",
+            "B=2",
+            "can keep one",
+        ),
+        (
+            "environment: {A: a, B: b}",
+            "environment: {A: !reset null}",
+            "web.environment",
+            "B=b",
+            "",
+        ),
+        (
+            "tmpfs: /run",
+            "tmpfs: ['/run:size=1m']",
+            "web.tmpfs",
+            "/run:size=1m",
+            "counts both",
+        ),
+        (
+            "cap_add: [KILL, CAP_KILL]",
+            "init: true",
+            "web.cap_add",
+            "CAP_KILL",
+            "counts both",
+        ),
+        (
+            "labels: {a: !!int '010'}",
+            "init: true",
+            "web.labels",
+            "a=010",
+            "the type of its tag",
+        ),
+    ] {
+        let inputs = FakeInputs::of(&format!("services: {{web: {{image: 'a:1', {earlier}}}}}"))
+            .file(
+                "compose.override.yml",
+                &format!("services: {{web: {{{later}}}}}"),
+            );
+        let (project, said) = load(&inputs);
+        assert_eq!(value(&project, path), expected);
+        assert!(
+            said.contains(words) && said.is_empty() == words.is_empty(),
+            "{earlier}: {said}"
+        );
+    }
+}
+
+#[test]
+fn extends_warns_of_a_value_that_returns_and_of_mounts_that_do_not_arrive() {
+    let text = "
+services:
+  base: {image: 'a:1', environment: [A=1]}
+  web: {extends: base, environment: [A=2]}
+  job: {extends: web, environment: [A=1]}
+";
+    let later = "services: {base: {volumes: ['/srv/data:/data']}, web: {environment: [A=1]}}";
+    let (project, said) = load(&FakeInputs::of(text).file("compose.override.yml", later));
+    assert_eq!(value(&project, "job.environment"), "A=1");
+    assert!(
+        said.contains("services.job.environment.A: muster uses this last value"),
+        "{said}"
+    );
+    assert!(
+        said.contains("service web does not get these mounts"),
+        "{said}"
+    );
+    assert_eq!(said.lines().count(), 2, "{said}");
+}
+
+#[test]
+fn lines_of_an_env_file_that_are_easy_to_misread_have_a_warning() {
+    let inputs = FakeInputs::of("services: {web: {image: 'a:1', env_file: a.env}}")
+        .file("a.env", "A= # note\nB=b\t# note\nC=c # note\nX")
+        .variable("X", "x");
+    let (project, said) = load(&inputs);
+    assert_eq!(
+        value(&project, "web.environment"),
+        "A=# note|B=b\t# note|C=c|X=x"
+    );
+    let places: Vec<&str> = said
+        .lines()
+        .filter_map(|line| line.split(' ').next())
+        .collect();
+    assert_eq!(places, ["a.env:1:1:", "a.env:2:1:", "a.env:4:1:"]);
+}
+
+#[test]
+fn the_names_of_version_0_3_are_known() {
+    let services = "services: {web: {image: 'a:1'}}";
+    let listed = FakeInputs::of(services)
+        .file("a.env", "COMPOSE_PROJECT_NAME=other\n")
+        .variable("COMPOSE_ENV_FILES", "a.env");
+    let with_suffix = FakeInputs::of(&format!("name: ${{COMPOSE_PROJECT_NAME:-a}}-b\n{services}"));
+    for (inputs, name, former_name) in [(listed, "other", "shop"), (with_suffix, "a-b", "shop-b-b")]
+    {
+        let (project, _) = load(&inputs);
+        assert_eq!(project.compose_name, name);
+        assert_eq!(project.named_includes[0].name, former_name);
+    }
+}
+
+#[test]
+fn the_search_from_another_directory_does_not_find_the_working_directory() {
+    let request = LoadRequest {
+        project_dir: Some("../other".into()),
+        ..LoadRequest::default()
+    };
+    let inputs = FakeInputs::of("services: {web: {image: 'a:1'}}");
+    let (project, said) = load_with(&inputs, request);
+    assert!(said.contains("there is no compose.yaml"), "{said}");
+    assert!(!project.is_complete);
 }

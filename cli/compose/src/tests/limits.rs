@@ -111,7 +111,7 @@ fn the_expansion_of_variables_and_env_files_is_bounded() {
         services(1, "env_file: a.env").file("a.env", &growing),
         services(1, "init: true").file(".env", &growing),
         services(1, &format!("command: {}", "$A".repeat(100_000))).variable("A", &long_value),
-        services(1, &format!("command: {}", "$A".repeat(10))).variable("A", &long_value),
+        services(1, &format!("command: {}", "$A".repeat(11))).variable("A", &long_value),
         services(1_900, "environment: [A]").variable("A", &long_value),
         services(1_900, "env_file: a.env").file("a.env", &many_lines),
         services(1_900, "env_file: [{path: a.env, format: raw}]").file("a.env", &many_lines),
@@ -123,4 +123,17 @@ fn the_expansion_of_variables_and_env_files_is_bounded() {
         );
         assert_eq!(said.lines().count(), 1, "{said}");
     }
+}
+
+#[test]
+fn the_largest_stack_can_share_a_large_env_file() {
+    let lines: String = (0..200)
+        .map(|n| format!("# What setting {n} is for.\nSETTING_{n}=value\n"))
+        .collect();
+    let services: String = (0..2_000)
+        .map(|n| format!("  s{n}: {{image: 'app:1', command: serve --port 80, env_file: a.env}}\n"))
+        .collect();
+    let inputs = FakeInputs::of(&format!("services:\n{services}")).file("a.env", &lines);
+    let (_, findings) = inputs.load(&["compose.yml"]);
+    assert_eq!(super::shown(&findings), "");
 }

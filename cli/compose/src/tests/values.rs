@@ -67,6 +67,7 @@ services:
         compose.yml:10:10: warning: services.web.environment: the value of C stays as written; docker reads a number there and writes it in another way, so put it in quotes
         compose.yml:11:10: warning: services.web.environment: the value of D stays as written; docker reads a number there and writes it in another way, so put it in quotes
         compose.yml:14:10: warning: services.web.environment: the value of G stays as written; docker reads a number there and writes it in another way, so put it in quotes
+        compose.yml:15:10: warning: services.web.environment: the value of H stays as written; docker reads a number there and writes it in another way, so put it in quotes
         compose.yml:17:7: warning: services.web.environment: J is not set in your environment, so the containers run without it, even if the image sets it; write a value, or "" for an empty one
         compose.yml:18:7: warning: services.web.environment: K is not set in your environment, so the containers run without it, even if the image sets it; write a value, or "" for an empty one
         compose.yml:24:11: error: a bracket or brace begins a list or a mapping, which cannot be a name; put the value in quotes, like '{{.Task.Slot}}'"#]].assert_eq(&env(&FakeInputs::of(text)));
@@ -93,6 +94,7 @@ services:
         compose.yml:10:10: warning: services.web.environment: the value of C stays as written; docker reads a number there and writes it in another way, so put it in quotes
         compose.yml:11:10: warning: services.web.environment: the value of D stays as written; docker reads a number there and writes it in another way, so put it in quotes
         compose.yml:14:10: warning: services.web.environment: the value of G stays as written; docker reads a number there and writes it in another way, so put it in quotes
+        compose.yml:15:10: warning: services.web.environment: the value of H stays as written; docker reads a number there and writes it in another way, so put it in quotes
         compose.yml:17:7: warning: services.web.environment: J is not set in your environment, so the containers run without it, even if the image sets it; write a value, or "" for an empty one"#]].assert_eq(&env(&FakeInputs::of(&text).variable("K", "callers")));
 }
 

@@ -21,12 +21,15 @@ const DEPTH_MAX: usize = 100;
 #[derive(Debug)]
 pub struct SizeBudget {
     nodes: usize,
+    expanded_values: usize,
     bytes: usize,
     is_exceeded: bool,
 }
 
 impl SizeBudget {
     pub const NODES_MAX: usize = 250_000;
+    /// Lines of env files and words of commands. It allows 200 shared variables in each of 2,000 services.
+    pub const EXPANDED_VALUES_MAX: usize = 500_000;
     pub const BYTES_MAX: usize = 64 << 20;
 
     /// Returns false if nothing is left.
@@ -35,6 +38,13 @@ impl SizeBudget {
         self.nodes = self.nodes.saturating_sub(nodes);
         self.bytes = self.bytes.saturating_sub(bytes);
         !self.is_exceeded
+    }
+
+    /// Like [`Self::take`], for values that are not written in the Compose files.
+    pub fn take_expanded(&mut self, values: usize, bytes: usize) -> bool {
+        self.is_exceeded |= self.expanded_values < values;
+        self.expanded_values = self.expanded_values.saturating_sub(values);
+        self.take(0, bytes)
     }
 
     #[must_use]
@@ -48,7 +58,7 @@ impl SizeBudget {
         format!(
             "with its variables and env files expanded, the project has more than {} values or {} MiB of \
              text; shorten the values, or name large env files in fewer services",
-            Self::NODES_MAX,
+            Self::EXPANDED_VALUES_MAX,
             Self::BYTES_MAX >> 20
         )
     }
@@ -56,12 +66,12 @@ impl SizeBudget {
     /// Takes from the budget for an expansion at `at`, and reports the first one that does not fit.
     pub fn take_for_expansion(
         &mut self,
-        nodes: usize,
+        values: usize,
         bytes: usize,
         at: Location,
         findings: &mut Findings,
     ) -> bool {
-        if !self.is_exceeded && !self.take(nodes, bytes) {
+        if !self.is_exceeded && !self.take_expanded(values, bytes) {
             findings.error(at, "", Self::expansion_error());
         }
         !self.is_exceeded
@@ -72,6 +82,7 @@ impl Default for SizeBudget {
     fn default() -> Self {
         Self {
             nodes: Self::NODES_MAX,
+            expanded_values: Self::EXPANDED_VALUES_MAX,
             bytes: Self::BYTES_MAX,
             is_exceeded: false,
         }
@@ -159,6 +170,15 @@ fn mark(tag: Option<&Tag>) -> MergeTag {
     }
 }
 
+/// Returns whether a tag can give a scalar another value than it has without the tag.
+fn is_conversion(tag: &Tag, is_plain: bool) -> bool {
+    match tag.suffix() {
+        "binary" | "float" => true,
+        "bool" | "int" | "timestamp" => !is_plain,
+        _ => false,
+    }
+}
+
 /// Returns the value of a plain text. YAML has several ways to write nothing.
 fn scalar(text: &str, is_plain: bool) -> Value {
     if is_plain && matches!(text, "" | "~" | "null" | "Null" | "NULL") {
@@ -207,6 +227,14 @@ impl TreeBuilder<'_> {
                 ..
             } => {
                 self.take(1, value.len(), at)?;
+                if tag
+                    .as_deref()
+                    .is_some_and(|tag| is_conversion(tag, style.is_plain()))
+                {
+                    let text = "the value stays as written, but docker converts it to the type of its tag; write \
+                                the result in quotes";
+                    self.findings.warning(at, "", text);
+                }
                 let is_text = tag.as_deref().is_some_and(|tag| tag.suffix() == "str");
                 let node = Node {
                     mark: mark(tag.as_deref()),

@@ -1,4 +1,4 @@
-//! The type that Docker Compose gives a scalar without quotes, and the string that it makes of that value.
+//! The type that Docker Compose gives a scalar without quotes.
 //!
 //! Its YAML library reads the numbers of both YAML 1.1 and 1.2: `0440` is octal, and `1_000` is a thousand.
 
@@ -44,15 +44,21 @@ impl TypedScalar {
         }
         float(&digits).map_or(Self::String, Self::Float)
     }
+}
 
-    /// Returns a boolean or a number as Docker Compose passes it to a container.
-    pub(crate) fn formatted(self) -> Option<String> {
-        match self {
-            Self::Boolean(value) => Some(value.to_string()),
-            Self::Integer(number) => Some(number.to_string()),
-            Self::Float(number) => Some(formatted_float(number)),
-            Self::NotFinite | Self::Timestamp | Self::String => None,
+/// Returns whether Docker reads a number in a scalar without quotes, and passes it on in another notation.
+pub(crate) fn is_rewritten_number(text: &str) -> bool {
+    match TypedScalar::of(text) {
+        TypedScalar::Integer(number) => number.to_string() != text,
+        TypedScalar::Float(number) => {
+            // Go writes all other numbers with an exponent.
+            let is_decimal = number == 0.0 || (1e-4..1e6).contains(&number.abs());
+            !is_decimal || number.to_string() != text
         }
+        TypedScalar::Boolean(_)
+        | TypedScalar::NotFinite
+        | TypedScalar::Timestamp
+        | TypedScalar::String => false,
     }
 }
 
@@ -95,17 +101,6 @@ pub(crate) fn float(text: &str) -> Option<f64> {
     (number.is_finite() && has_only_inner_underscores(text)).then_some(number)
 }
 
-/// Formats a number like Go: with an exponent if it is below 0.0001 or from a million on.
-fn formatted_float(number: f64) -> String {
-    let scientific = format!("{number:e}");
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or_default();
-    if (-4..6).contains(&exponent) {
-        return number.to_string();
-    }
-    format!("{mantissa}e{exponent:+03}")
-}
-
 fn is_timestamp(text: &str) -> bool {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "0:0"));
     let numbers: Vec<Option<u16>> = date.split('-').map(|part| part.parse().ok()).collect();
@@ -122,22 +117,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_formatted_as_docker_compose_formats_them() {
-        for (text, expected) in [
-            ("0440", "288"),
-            ("08", "8"),
-            ("1.10", "1.1"),
-            ("-0x1F", "-31"),
-            ("1_000", "1000"),
-            ("1e3", "1000"),
-            ("1000000.0", "1e+06"),
-            ("0.00001", "1e-05"),
-            ("12345678901234567890", "12345678901234567890"),
-            ("123456789012345678901234", "1.2345678901234569e+23"),
-            ("True", "true"),
+    fn numbers_that_docker_rewrites() {
+        for text in [
+            "0440",
+            "08",
+            "1.10",
+            "-0x1F",
+            "1_000",
+            "1e3",
+            "1000000.0",
+            "0.00001",
+            "+1",
+            "123456789012345678901234",
         ] {
-            assert_eq!(TypedScalar::of(text).formatted().as_deref(), Some(expected));
+            assert!(is_rewritten_number(text), "{text}");
         }
+        for text in [
+            "0",
+            "440",
+            "1.5",
+            "-1",
+            "12345678901234567890",
+            "1.2.3",
+            "abc",
+            "2024-01-01",
+            "1a",
+        ] {
+            assert!(!is_rewritten_number(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_scalars_are_strings_or_timestamps() {
         for text in [
             "yes",
             "22:22",

@@ -124,3 +124,35 @@ fn a_stack_that_got_the_included_name_is_not_left_behind_after_the_upgrade() {
     laptop.ok("cd staging; admin up -p staging; admin up");
     assert_eq!(services(&laptop), "lib_db lib_web staging_db staging_web");
 }
+
+#[muster_lab::test(gate)]
+fn a_copy_under_its_directory_name_is_not_mistaken_for_the_default_name() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    laptop.ok("mkdir prod staging");
+    let project = "name: ${COMPOSE_PROJECT_NAME:-prod}
+services: {db: {<<: *app, volumes: ['db:/db']}}
+volumes: {db: }";
+    for stage in ["prod", "staging"] {
+        laptop.write(
+            &format!("{stage}/compose.yaml"),
+            &format!("{QUICK}\n{project}"),
+        );
+    }
+    // Version 0.3 has named both stacks after their directories.
+    laptop.ok("cd staging; admin up -p staging");
+    laptop.fails("cd staging; admin up", "`-p staging` to continue");
+    laptop.ok("cd prod; admin up");
+    for command in ["up", "stop", "down --volumes"] {
+        laptop.fails(&format!("cd staging; admin {command}"), "`-p staging`");
+    }
+    assert_eq!(services(&laptop), "prod_db staging_db");
+
+    // Only the volume is left of the copy.
+    laptop.ok("cd staging; admin down -p staging");
+    for command in ["up", "down --volumes"] {
+        laptop.fails(&format!("cd staging; admin {command}"), "`-p staging`");
+    }
+    laptop.ok("cd staging; echo COMPOSE_PROJECT_NAME=staging >.env; admin up");
+    assert_eq!(services(&laptop), "prod_db staging_db");
+}

@@ -1,8 +1,9 @@
 //! Compares how `muster up` and `docker compose config` read generated projects.
 //!
 //! Both must accept or reject each input, and give it the same values. A difference is only allowed if it is one of
-//! [`DECISIONS`], and Muster has told the user so. Muster reads each case alone, in this process. Docker Compose reads
-//! many cases in one project, and a project that it rejects is halved until the cause is found.
+//! [`DECISIONS`], and Muster has told the user so at the key that differs. Muster reads each case alone, in this
+//! process. Docker Compose reads many cases in one project, and a project that it rejects is halved until the cause
+//! is found.
 
 mod inputs;
 mod values;
@@ -15,7 +16,7 @@ use std::{
     process::Command,
 };
 
-use muster_compose::{Dialect, Findings, LoadRequest, Project, ProjectInputs, Severity};
+use muster_compose::{Dialect, Finding, Findings, LoadRequest, Project, ProjectInputs, Severity};
 use muster_lab::require;
 
 use self::{
@@ -44,8 +45,24 @@ const DECISIONS: &[(Difference, &str)] = &[
         Difference::OnlyComposeRejects,
         "but `docker compose` rejects it",
     ),
-    // Compose turns 2024-01-02 into "2024-01-02 00:00:00 +0000 UTC".
-    (Difference::OtherValues, "the date stays as written"),
+    // Compose turns 0440 into 288, 1.10 into 1.1, True into true, adds a time to a date, and applies `!!binary`.
+    (Difference::OtherValues, "the value stays as written"),
+    // A later file replaces the addresses of a name in `extra_hosts`.
+    (Difference::OtherValues, "`docker compose` adds to them"),
+    // Compose ignores `A: !reset null` if the earlier values are in a list.
+    (Difference::OtherValues, "muster removes this entry"),
+    // Compose keeps 2 if `extends` or `include` set a value to 1, 2 and 1 again.
+    (Difference::OtherValues, "muster uses this last value"),
+    // Compose compares entries by their spelling, so `/run` and `/run:size=1m` are two.
+    (Difference::OtherValues, "`docker compose` counts both"),
+    (
+        Difference::OnlyComposeRejects,
+        "`docker compose` counts both",
+    ),
+    // Compose takes a name without a line break at the end of an env file for a value.
+    (Difference::OtherValues, "`docker compose` misreads it"),
+    // Compose runs only `a` of `a && b`.
+    (Difference::OnlyMusterRejects, "no shell runs the command"),
     // Compose drops a limit such as 1e9.
     (Difference::OtherValues, "muster applies this size"),
     // Compose hides the project's variables from label files, and those of an included project from its env files.
@@ -75,22 +92,44 @@ const DECISIONS: &[(Difference, &str)] = &[
     (Difference::OnlyMusterRejects, "it is not a decimal number"),
 ];
 
+/// The keys of a service that a finding without a key can be about. It is in an env file, or at a tag.
+const KEYS_OF_FREE_VALUES: [&str; 3] = ["environment", "labels", "logging"];
+
 /// The values of a project that was accepted, or the errors.
 type Outcome = Result<Values, String>;
 
 struct MusterReading {
     outcome: Outcome,
-    /// The warnings and the errors, one in each line.
-    findings: String,
+    findings: Vec<Finding>,
 }
 
 impl MusterReading {
+    /// Returns the findings that announce a decision of this kind.
+    fn decisions(&self, difference: Difference) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(move |finding| {
+            DECISIONS
+                .iter()
+                .any(|(decided, words)| *decided == difference && finding.text.contains(words))
+        })
+    }
+
     fn explains(&self, difference: Difference) -> bool {
-        // A warning does not explain a rejection.
-        let told = self.outcome.as_ref().err().unwrap_or(&self.findings);
-        DECISIONS
-            .iter()
-            .any(|(decided, words)| *decided == difference && told.contains(words))
+        self.decisions(difference).next().is_some()
+    }
+
+    /// Returns whether a decision is about the value at `path`. Any service counts, because others may extend it.
+    fn explains_value(&self, path: &str) -> bool {
+        let Some((_, key)) = path.split_once('.') else {
+            return false;
+        };
+        self.decisions(Difference::OtherValues).any(|finding| {
+            match finding.key.splitn(3, '.').nth(2) {
+                Some(decided_key) => key.starts_with(decided_key),
+                None => KEYS_OF_FREE_VALUES
+                    .iter()
+                    .any(|start| key.starts_with(start)),
+            }
+        })
     }
 }
 
@@ -125,6 +164,9 @@ impl Invocation {
             );
             if index == 0 && !includes.is_empty() {
                 text.push_str(&format!("include:\n{includes}"));
+            }
+            if index == 0 {
+                text.push_str(inputs::SECRETS);
             }
             let name = format!("layer{index}.yml");
             command_line.files.push(name.clone());
@@ -201,10 +243,9 @@ impl Invocation {
         }
         // A value that a cluster cannot deploy, such as a memory limit of 1k, must still be read correctly.
         let value_errors = value_findings.only_mistakes().list();
-        let mut all = String::new();
+        let all: Vec<Finding> = findings.list().into_iter().chain(value_errors).collect();
         let mut errors = String::new();
-        for finding in findings.list().into_iter().chain(value_errors) {
-            all.push_str(&format!("{finding}\n"));
+        for finding in &all {
             if finding.level == Severity::Error {
                 errors.push_str(&format!("{}\n", finding.text));
             }
@@ -266,11 +307,13 @@ fn compose_outcomes(dir: &Path, cases: &[&Case]) -> Vec<Outcome> {
     }
 }
 
-/// Returns the kind of a difference, a label that similar differences share, and its details.
-fn difference(muster: &Outcome, compose: &Outcome) -> Option<(Difference, String, String)> {
+/// Returns a difference that no decision explains: its kind, a label that similar differences share, and its details.
+fn difference(reading: &MusterReading, compose: &Outcome) -> Option<(Difference, String, String)> {
     let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-    match (muster, compose) {
+    match (&reading.outcome, compose) {
         (Err(_), Err(_)) => None,
+        (Err(_), Ok(_)) if reading.explains(Difference::OnlyMusterRejects) => None,
+        (Ok(_), Err(_)) if reading.explains(Difference::OnlyComposeRejects) => None,
         (Err(errors), Ok(_)) => Some((
             Difference::OnlyMusterRejects,
             without_digits(errors),
@@ -283,7 +326,9 @@ fn difference(muster: &Outcome, compose: &Outcome) -> Option<(Difference, String
         )),
         (Ok(muster), Ok(compose)) => {
             let mut paths = muster.keys().chain(compose.keys());
-            let path = paths.find(|path| muster.get(*path) != compose.get(*path))?;
+            let path = paths.find(|path| {
+                muster.get(*path) != compose.get(*path) && !reading.explains_value(path)
+            })?;
             let details = format!(
                 "{path}: muster {:?}, compose {:?}",
                 muster.get(path),
@@ -322,13 +367,12 @@ fn compare(seed: u64, generate: fn(&mut Random, &str) -> Case, checks_values: bo
     for batch in alone.chunks(1).chain(together.chunks(BATCH_MAX)) {
         let cases: Vec<&Case> = batch.iter().map(|(case, _)| case).collect();
         for ((case, reading), outcome) in batch.iter().zip(compose_outcomes(&dir, &cases)) {
-            match difference(&reading.outcome, &outcome) {
-                None => equal_projects += usize::from(outcome.is_ok()),
-                Some((kind, _, _)) if reading.explains(kind) => {}
-                Some((kind, label, details)) => {
-                    let report = format!("{details}\n{}{case:?}", reading.findings);
-                    failures.entry((kind, label)).or_default().push(report);
-                }
+            equal_projects += usize::from(outcome.is_ok() && outcome == reading.outcome);
+            if let Some((kind, label, details)) = difference(reading, &outcome) {
+                let findings: Vec<String> =
+                    reading.findings.iter().map(ToString::to_string).collect();
+                let report = format!("{details}\n{}\n{case:?}", findings.join("\n"));
+                failures.entry((kind, label)).or_default().push(report);
             }
         }
     }

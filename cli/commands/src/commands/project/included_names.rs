@@ -3,11 +3,16 @@
 //! Version 0.3 gave a stack that name. Under the project's own name, `up` would start on empty volumes beside that
 //! stack, and `down` would leave it running. So the user chooses between the two.
 //!
-//! The same holds for `name: ${COMPOSE_PROJECT_NAME:-other}`, which version 0.3 read as the directory's name.
+//! The same holds for `name: ${COMPOSE_PROJECT_NAME:-other}`, which version 0.3 read as the directory's name, and
+//! for a name from `COMPOSE_ENV_FILES`, which it ignored.
 
 use std::collections::BTreeSet;
 
-use muster_compose::{Project, Stack, project::NamedInclude, stack::service_name};
+use muster_compose::{
+    Project, Stack,
+    project::{NameOrigin, NamedInclude},
+    stack::service_name,
+};
 use muster_types::stack::owner;
 
 use super::ClusterView;
@@ -16,9 +21,38 @@ use crate::{commands::stack::objects, connect::Daemon, error::Error, view::Servi
 /// A stack that has the name of an included file, and may be the including project.
 struct Namesake<'a> {
     name: &'a str,
-    /// What has that name, for messages.
-    origin: &'static str,
+    origin: NameOrigin,
     has_services: bool,
+}
+
+impl Namesake<'_> {
+    /// Returns what has the name, for messages.
+    fn origin_phrase(&self) -> &'static str {
+        match self.origin {
+            NameOrigin::IncludedFile => "an included file",
+            NameOrigin::Directory => "the project's directory",
+            NameOrigin::DefaultEnvFile => "the project without COMPOSE_ENV_FILES",
+        }
+    }
+
+    /// Returns whether the stack with the project's own name may belong to a copy of the project. Version 0.3 kept such
+    /// copies apart by their directories.
+    fn may_be_beside_copy(&self) -> bool {
+        self.origin == NameOrigin::Directory
+    }
+}
+
+/// Returns the reason why a command cannot tell which stack is the project. `services` are those of the cluster.
+pub(super) fn check_services(project: &Project, services: &[ServiceView]) -> Option<String> {
+    let former = project.named_includes.iter().find(|former| {
+        former.origin == NameOrigin::Directory && !service_names(services, &former.name).is_empty()
+    })?;
+    let name = &project.compose_name;
+    let former_name = &former.name;
+    Some(format!(
+        "stack {former_name} has the name of the project's directory, and may be this project; add \
+         `-p {former_name}` or `-p {name}`, or set COMPOSE_PROJECT_NAME in .env"
+    ))
 }
 
 /// Returns the reason why the stack must not be deployed under its own name.
@@ -32,12 +66,12 @@ pub(super) async fn check_up(
         return Ok(None);
     };
     // After `muster down`, the project continues on its own volumes, unless it may be running under the other name.
-    if !namesake.has_services && !cluster.is_first_deployment() {
+    if !namesake.has_services && !namesake.may_be_beside_copy() && !cluster.is_first_deployment() {
         return Ok(None);
     }
     let name = &stack.name;
     let included_name = namesake.name;
-    let origin = namesake.origin;
+    let origin = namesake.origin_phrase();
     Ok(Some(format!(
         "stack {included_name} has the name of {origin}, and may have this project's data; add \
          `-p {included_name}` to continue on it, or `-p {name}` for a separate stack"
@@ -51,10 +85,10 @@ pub(super) async fn check_down(
     daemon: &Daemon,
 ) -> Result<(), Error> {
     match find_namesake(project, stack, daemon).await? {
-        Some(namesake) if namesake.has_services => {
+        Some(namesake) if namesake.has_services || namesake.may_be_beside_copy() => {
             let name = &stack.name;
             let included_name = namesake.name;
-            let origin = namesake.origin;
+            let origin = namesake.origin_phrase();
             Err(Error::Failed(format!(
                 "nothing was changed: stack {included_name} has the name of {origin}, and may be this project; \
                  add `-p {included_name}` to remove it, or `-p {name}` if this project is a separate stack"
@@ -74,12 +108,18 @@ async fn find_namesake<'a>(
         return Ok(None);
     }
     let services = objects::services(daemon).await?;
-    if is_deployed_with_its_includes(project, stack, &service_names(&services, &stack.name)) {
+    let deployed = service_names(&services, &stack.name);
+    let mut former_names: Vec<&NamedInclude> = project.named_includes.iter().collect();
+    if is_deployed_with_its_includes(project, stack, &deployed) {
+        // That stack may be a copy of the project in another directory.
+        former_names.retain(|former| former.origin == NameOrigin::Directory);
+    }
+    if former_names.is_empty() {
         return Ok(None);
     }
     let volumes = daemon.list_volumes(Vec::new(), false).await?;
     // Version 0.3 used the name of the last included file.
-    for include in project.named_includes.iter().rev() {
+    for include in former_names.into_iter().rev() {
         let name = include.name.as_str();
         let deployed = service_names(&services, name);
         let has_services = !deployed.is_empty();
@@ -88,14 +128,9 @@ async fn find_namesake<'a>(
             .any(|volume| owner(&volume.labels) == Some(name));
         if (has_services || has_volumes) && !is_only_the_included_project(stack, include, &deployed)
         {
-            let origin = if include.is_from_directory {
-                "the project's directory"
-            } else {
-                "an included file"
-            };
             return Ok(Some(Namesake {
                 name,
-                origin,
+                origin: include.origin,
                 has_services,
             }));
         }
@@ -123,7 +158,7 @@ fn is_deployed_with_its_includes(
         .named_includes
         .iter()
         .flat_map(|include| &include.services)
-        .filter(|key| stack.services.contains_key(*key))
+        .filter(|key| stack.services.contains_key(*key) || stack.unselected.contains_key(*key))
         .map(|key| service_name(&stack.name, key))
         .collect();
     if included.is_empty() {
@@ -147,6 +182,7 @@ fn is_only_the_included_project(
     let adds_services = stack
         .services
         .keys()
+        .chain(stack.unselected.keys())
         .any(|key| !include.services.contains(key));
     adds_services && !deployed.is_empty() && deployed.iter().all(|name| included.contains(*name))
 }

@@ -10,7 +10,7 @@
 use muster_compose::stack::service_name;
 use muster_types::{parse::QuotedInput, stack::owner};
 
-use super::{ProjectFlags, current::CurrentProject};
+use super::{ProjectFlags, current::CurrentProject, included_names};
 use crate::{
     commands::stack::objects, connect::Daemon, context::Context, error::Error, view::ServiceView,
 };
@@ -42,7 +42,7 @@ pub(in crate::commands) async fn full_name(
 ) -> Result<FullName, Error> {
     let mut names = ServiceNames::without_services(flags, context)?;
     if names.project.is_ok() {
-        names.services = objects::services(daemon).await?;
+        names.read_services(daemon).await?;
     }
     names.resolve(name, context)
 }
@@ -68,8 +68,22 @@ impl ServiceNames {
         context: &Context<'_>,
     ) -> Result<Self, Error> {
         let mut names = Self::without_services(flags, context)?;
-        names.services = objects::services(daemon).await?;
+        names.read_services(daemon).await?;
         Ok(names)
+    }
+
+    /// Reads the services of the cluster. They can show that the project's name is uncertain.
+    async fn read_services(&mut self, daemon: &Daemon) -> Result<(), Error> {
+        self.services = objects::services(daemon).await?;
+        let doubt = self
+            .project()
+            .and_then(|project| included_names::check_services(&project.files, &self.services));
+        match doubt {
+            Some(reason) if self.is_chosen => return Err(Error::Failed(reason)),
+            Some(reason) => self.project = Err(reason),
+            None => {}
+        }
+        Ok(())
     }
 
     fn without_services(flags: &ProjectFlags, context: &Context<'_>) -> Result<Self, Error> {

@@ -138,3 +138,27 @@ fn scaling_or_restarting_a_stopped_service_starts_it() {
         );
     }
 }
+
+#[test]
+fn print_config_shows_the_selected_services_and_fails_on_a_mistake() {
+    let ran = in_project(FILE, "up --print-config");
+    assert!(ran.code != 0 && ran.stdout.is_empty());
+    assert!(
+        ran.stderr.contains("PASSWORD is required"),
+        "{}",
+        ran.stderr
+    );
+
+    let file = "
+services:
+  app: {image: 'app:1', env_file: missing.env}
+  db: {image: 'db:${TAG:-2}', environment: {UMASK: 0440}}
+";
+    let ran = in_project(file, "up --print-config db");
+    assert_eq!(
+        ran.stdout,
+        "services:\n  db:\n    environment:\n      UMASK: \"0440\"\n    image: db:2\n"
+    );
+    assert!(ran.stderr.contains("stays as written"), "{}", ran.stderr);
+    assert!(ran.code == 0 && ran.world.updated.is_empty());
+}

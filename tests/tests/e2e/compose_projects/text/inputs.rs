@@ -11,6 +11,9 @@ pub(super) const VARIABLES: [(&str, &str); 5] = [
     ("N", "010"),
 ];
 
+/// The top-level secrets of every project with layers.
+pub(super) const SECRETS: &str = "secrets: {key: {file: key}, token: {file: token}}\n";
+
 /// A small project.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Case {
@@ -121,6 +124,8 @@ fn env_file_text(random: &mut Random) -> String {
         }
         text.push_str(line_end);
     }
+    // The last line may lack its line ending.
+    text.push_str(&random.text(1, &[""], &["X", "OWN", "A=last"]));
     text
 }
 
@@ -252,6 +257,8 @@ pub(super) fn scalars(random: &mut Random, id: &str) -> Case {
                 "123456789012345678901234",
                 "$N",
                 "!!str 010",
+                "!!int '010'",
+                "!!binary aGk=",
             ];
             let value = match random.below(4) {
                 0 => random.pick(&words).to_owned(),
@@ -314,7 +321,14 @@ pub(super) fn scalars(random: &mut Random, id: &str) -> Case {
 const MERGED_KEYS: &[(&str, &[&str])] = &[
     (
         "environment",
-        &["[A=1, B=2]", "{A: '3', C: c}", "{A: }", "[X, B]", "[]"],
+        &[
+            "[A=1, B=2]",
+            "{A: '3', C: c}",
+            "{A: }",
+            "[X, B]",
+            "[]",
+            "{A: !reset null}",
+        ],
     ),
     ("labels", &["[a=1, b]", "{a: '2'}", "{a: , c: x}"]),
     ("env_file", &["IDa.env", "[IDb.env, IDa.env]", "[IDb.env]"]),
@@ -323,9 +337,20 @@ const MERGED_KEYS: &[(&str, &[&str])] = &[
     ("hostname", &["a", "b"]),
     ("dns", &["192.0.2.1", "[192.0.2.2, 192.0.2.1]"]),
     ("dns_opt", &["['ndots:1']", "['ndots:2', rotate]"]),
-    ("cap_add", &["[NET_ADMIN]", "[SYS_TIME, NET_ADMIN]"]),
+    (
+        "cap_add",
+        &["[NET_ADMIN]", "[SYS_TIME, NET_ADMIN]", "[CAP_NET_ADMIN]"],
+    ),
     ("group_add", &["[audio]", "[video, audio]"]),
-    ("tmpfs", &["/run", "[/tmp, /run]"]),
+    ("tmpfs", &["/run", "[/tmp, /run]", "['/run:size=1m']"]),
+    (
+        "secrets",
+        &[
+            "[key]",
+            "[{source: token, target: key}]",
+            "[token, {source: key, target: /run/secrets/key}]",
+        ],
+    ),
     (
         "security_opt",
         &["['label:user:a']", "['label:role:b', 'label:user:a']"],
@@ -422,7 +447,7 @@ fn merged_lines(
         match random.below(20) {
             0..=3 => {}
             4 => lines.push(format!("{key}: !reset null")),
-            5 => lines.push(format!("{key}: !override {value}")),
+            5 if !value.contains('!') => lines.push(format!("{key}: !override {value}")),
             6 if may_be_empty => lines.push(format!("{key}:")),
             _ => lines.push(format!("{key}: {value}")),
         }
@@ -461,6 +486,13 @@ pub(super) fn merges(random: &mut Random, id: &str) -> Case {
                 .push((format!("{id}lib/base.yml"), format!("services:\n{text}")));
             case.files
                 .extend(merged_env_files(id, &format!("{id}lib/")));
+        }
+        2 => {
+            let middle = format!("{id}middle");
+            let mut middle_lines = merged_lines(random, id, &keys, false);
+            middle_lines.push(format!("extends: {base}"));
+            first.push_str(&service(&middle, &middle_lines));
+            lines.push(format!("extends: {middle}"));
         }
         _ => {}
     }

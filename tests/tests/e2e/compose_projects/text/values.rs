@@ -39,6 +39,12 @@ fn flatten(path: &str, value: &Value, values: &mut Values) {
         // These keys say where values came from.
         _ if key == "label_file" || key == "x-source-form" => return,
         Value::Object(entries) => {
+            if parent == "secrets"
+                && let Some(source) = value["source"].as_str()
+            {
+                // This default gives way to a target among the entries.
+                values.insert(format!("{path}.target"), format!("/run/secrets/{source}"));
+            }
             for (key, entry) in entries {
                 flatten(&format!("{path}.{key}"), entry, values);
             }
