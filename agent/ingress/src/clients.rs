@@ -1,14 +1,15 @@
 //! Connects to tasks of this node from the client's address so that applications see their
 //! clients.
 //!
-//! This needs rights and nftables rules that a host may not have. A connection whose client's IPv4 address
+//! This needs rights and nftables rules that a host may not have. A connection whose client's address
 //! cannot be used comes from this host's own address instead, and works all the same.
 //!
 //! That address is in the task's subnet, which many programs trust. Tasks have no IPv6, so it would stand for every
-//! IPv6 client of the internet. Such a client gets a *substitute* address instead, or no connection at all.
+//! IPv6 client of the internet. Such a client gets a *substitute* address instead. If that cannot be used either, the
+//! client gets no connection to a task in a project's network.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4},
     pin::pin,
@@ -17,12 +18,17 @@ use std::{
 };
 
 use muster_network::plumbing::clients::{self, HostAddress};
-use muster_types::{id::NodeId, lock::MutexExt};
+use muster_types::{
+    id::{NodeId, TaskId},
+    lock::MutexExt,
+};
 use tokio::{
     net::{TcpSocket, TcpStream, UdpSocket},
     sync::Notify,
     time::{Instant, sleep, timeout},
 };
+
+use crate::view::LocalBackend;
 
 /// Interval between two checks whether the nftables rules are still there. Firewalls that reload remove
 /// them, and connections stall until they are back.
@@ -71,6 +77,8 @@ struct DialerState {
     avoid: BTreeMap<IpAddr, Instant>,
     /// Tasks that did, and the time until which this is relied on.
     proven: BTreeMap<IpAddr, Instant>,
+    /// Tasks in the networks of projects.
+    project_tasks: BTreeSet<IpAddr>,
 }
 
 impl ClientAddressDialer {
@@ -114,6 +122,15 @@ impl ClientAddressDialer {
         state.problem = problem;
     }
 
+    /// Notes which tasks of this node are in the network of a project.
+    pub(super) fn set_offers(&self, offers: &BTreeMap<TaskId, LocalBackend>) {
+        self.state().project_tasks = offers
+            .values()
+            .filter(|offer| offer.is_in_project_network)
+            .map(|offer| offer.address)
+            .collect();
+    }
+
     /// Returns why clients' addresses cannot be used.
     pub(super) fn problem(&self) -> Option<String> {
         self.state().problem.clone()
@@ -121,9 +138,13 @@ impl ClientAddressDialer {
 
     /// Returns the address from which to connect to the task, or `None` for the host's own.
     pub(super) fn source(&self, client: Option<SocketAddr>, task: IpAddr) -> Option<SocketAddrV4> {
-        let (client, task) = match (client?.ip().to_canonical(), task) {
-            (IpAddr::V4(ip), IpAddr::V4(task)) => (SocketAddrV4::new(ip, client?.port()), task),
-            (IpAddr::V4(_) | IpAddr::V6(_), _) => return None,
+        let IpAddr::V4(task) = task else {
+            return None;
+        };
+        let client = client?;
+        let client = match client.ip().to_canonical() {
+            IpAddr::V4(ip) => SocketAddrV4::new(ip, client.port()),
+            IpAddr::V6(_) => substitute(client)?,
         };
         let ip = *client.ip();
         let mut state = self.state();
@@ -142,16 +163,11 @@ impl ClientAddressDialer {
         (is_usable && may_try(&mut state.avoid, task.into())).then_some(client)
     }
 
-    /// Returns the only address from which an IPv6 client may reach the task. A client on the loopback of a node has
-    /// none, and counts as that host.
-    fn substitute(&self, client: Option<SocketAddr>, task: IpAddr) -> Option<SocketAddrV4> {
-        let client = client?;
-        let IpAddr::V6(ip) = client.ip().to_canonical() else {
-            return None;
-        };
+    /// Returns the only address from which an IPv6 client may reach a task in a project's network.
+    fn required_source(&self, client: Option<SocketAddr>, task: IpAddr) -> Option<SocketAddrV4> {
+        let source = substitute(client?)?;
         let is_in_container = self.is_wanted && task.is_ipv4() && !task.is_loopback();
-        (is_in_container && !ip.is_loopback())
-            .then(|| SocketAddrV4::new(substitute_of(ip), client.port()))
+        (is_in_container && self.state().project_tasks.contains(&task)).then_some(source)
     }
 
     /// Connects to a task of this node.
@@ -160,8 +176,8 @@ impl ClientAddressDialer {
         client: Option<SocketAddr>,
         task: SocketAddr,
     ) -> io::Result<TcpStream> {
-        if let Some(substitute) = self.substitute(client, task.ip()) {
-            return timeout(CONNECT_TIMEOUT, from_client(substitute, task)).await?;
+        if let Some(source) = self.required_source(client, task.ip()) {
+            return timeout(CONNECT_TIMEOUT, from_client(source, task)).await?;
         }
         let Some(source) = self.source(client, task.ip()) else {
             return from_host(task).await;
@@ -207,8 +223,8 @@ impl ClientAddressDialer {
         task: SocketAddr,
     ) -> io::Result<UdpSocket> {
         let mut socket = None;
-        if let Some(substitute) = self.substitute(client, task.ip()) {
-            socket = Some(clients::udp_socket(substitute)?);
+        if let Some(source) = self.required_source(client, task.ip()) {
+            socket = Some(clients::udp_socket(source)?);
         } else if let Some(source) = self.source(client, task.ip())
             && self.gets_replies(*source.ip(), task.ip()).await
         {
@@ -280,15 +296,22 @@ fn may_try(avoid: &mut BTreeMap<IpAddr, Instant>, task: IpAddr) -> bool {
 }
 
 /// Returns the substitute of an IPv6 client. It depends only on the client's /64, which one party usually has, so bans
-/// and rate limits by address work on every node.
-fn substitute_of(client: Ipv6Addr) -> Ipv4Addr {
+/// and rate limits by address work on every node. A client on the loopback of a node has none, and counts as that host.
+fn substitute(client: SocketAddr) -> Option<SocketAddrV4> {
+    let IpAddr::V6(ip) = client.ip().to_canonical() else {
+        return None;
+    };
+    if ip.is_loopback() {
+        return None;
+    }
     // FNV-1a.
     let mut hash = 0x811c_9dc5_u32;
-    for byte in client.octets().into_iter().take(8) {
+    for byte in ip.octets().into_iter().take(8) {
         hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     }
     let host_bits = hash & (u32::MAX >> SUBSTITUTE_PREFIX_BITS);
-    Ipv4Addr::from(u32::from(FIRST_SUBSTITUTE) | host_bits)
+    let address = Ipv4Addr::from(u32::from(FIRST_SUBSTITUTE) | host_bits);
+    Some(SocketAddrV4::new(address, client.port()))
 }
 
 /// Returns whether the replies of the task's container to this address arrive.
@@ -327,7 +350,7 @@ async fn finish(socket: TcpSocket, task: SocketAddr) -> io::Result<TcpStream> {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::network::Subnet;
+    use muster_types::{id::ServiceId, network::Subnet};
 
     use super::*;
 
@@ -341,11 +364,9 @@ mod tests {
 
     #[test]
     fn an_ipv6_client_has_a_substitute_outside_of_every_network() {
-        let clients = ClientAddressDialer::new(NodeId::from_bits(1), true);
         let substitute = |client: &str| {
             let client: IpAddr = client.parse().expect("an address");
-            let found = clients.substitute(Some((client, 99).into()), [172, 29, 1, 2].into());
-            found.map(|source| *source.ip())
+            substitute((client, 99).into()).map(|source| *source.ip())
         };
         let range = Subnet::around(FIRST_SUBSTITUTE, 5);
         for client in ["2001:db8::1", "fd00::3", "fe80::1"] {
@@ -359,6 +380,34 @@ mod tests {
         for client in ["::1", "192.0.2.1", "::ffff:192.0.2.1"] {
             assert_eq!(substitute(client), None, "{client}");
         }
+    }
+
+    #[test]
+    fn only_a_project_insists_on_the_substitute() {
+        let clients = ClientAddressDialer::new(NodeId::from_bits(1), true);
+        let project_task = IpAddr::from([172, 29, 1, 2]);
+        let other_task = IpAddr::from([172, 17, 0, 2]);
+        let offer = |address, is_in_project_network| LocalBackend {
+            service_id: ServiceId::from_bits(1),
+            address,
+            is_in_project_network,
+        };
+        clients.set_offers(&BTreeMap::from([
+            (TaskId::from_bits(1), offer(project_task, true)),
+            (TaskId::from_bits(2), offer(other_task, false)),
+        ]));
+        let client: SocketAddr = "[2001:db8::1]:99".parse().expect("an address");
+        let required = clients.required_source(Some(client), project_task);
+        assert!(required.is_some());
+        assert_eq!(clients.required_source(Some(client), other_task), None);
+
+        assert_eq!(
+            clients.source(Some(client), other_task),
+            None,
+            "the host has no nftables rules"
+        );
+        clients.state().host = [at([172, 17, 0, 1], 16)].into();
+        assert_eq!(clients.source(Some(client), other_task), required);
     }
 
     #[tokio::test]
@@ -385,7 +434,7 @@ mod tests {
             ("172.18.0.3", None),
             ("127.0.0.1", None),
             ("0.0.0.0", None),
-            ("2001:db8::1", None),
+            ("::1", None),
         ] {
             assert_eq!(source(client).as_deref(), expected, "{client}");
         }

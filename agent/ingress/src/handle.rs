@@ -192,10 +192,18 @@ impl Handle {
 
     /// Announces that a task of this node accepts connections at `address`. Clients of other nodes
     /// can reach it from then on, and clients of this node once the managers' list contains it too.
-    pub fn offer(&self, task: TaskId, service_id: ServiceId, address: IpAddr) {
+    /// A task that `is_in_project_network` never sees an IPv6 client at the address of its gateway.
+    pub fn offer(
+        &self,
+        task: TaskId,
+        service_id: ServiceId,
+        address: IpAddr,
+        is_in_project_network: bool,
+    ) {
         let offer = LocalBackend {
             service_id,
             address,
+            is_in_project_network,
         };
         self.update(|state| {
             state.view.offers.insert(task, offer);

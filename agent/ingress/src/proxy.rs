@@ -214,6 +214,7 @@ impl Proxy {
         } else if closing.is_cancelled() {
             *closing = CancellationToken::new();
         }
+        self.shared.clients.set_offers(&view.offers);
         let routes = self.shared.router.compile(&view.routes);
         let mut rotation = self.shared.rotation();
         if let Some(routes) = routes {

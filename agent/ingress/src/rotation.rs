@@ -612,6 +612,7 @@ mod tests {
             LocalBackend {
                 service_id,
                 address,
+                is_in_project_network: false,
             },
         );
         rotation.set_offers(&offers);

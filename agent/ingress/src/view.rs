@@ -47,6 +47,9 @@ pub(super) fn are_same(one: &Sockets, other: &Sockets) -> bool {
 pub(super) struct LocalBackend {
     pub(super) service_id: ServiceId,
     pub(super) address: IpAddr,
+    /// The task is in a network of a project, whose members may trust each other's addresses.
+    #[serde(default)]
+    pub(super) is_in_project_network: bool,
 }
 
 /// The backends of this node's published ports.

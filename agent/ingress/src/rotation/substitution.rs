@@ -168,6 +168,7 @@ mod tests {
             let offer = LocalBackend {
                 service_id: SERVICE,
                 address,
+                is_in_project_network: false,
             };
             let nodes = (0..rates.len()).map(|node| {
                 let node = NodeId::from_bits(node as u128);

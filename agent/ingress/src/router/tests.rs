@@ -117,6 +117,7 @@ impl TestRouter {
                 LocalBackend {
                     service_id: SERVICE,
                     address,
+                    is_in_project_network: false,
                 },
             );
             backends.push(Backend {

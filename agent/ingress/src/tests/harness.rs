@@ -101,7 +101,7 @@ impl TestIngress {
     }
 
     pub(super) fn offer(&self, n: u8) {
-        self.handle.offer(task(n), SERVICE, self.ip(n));
+        self.handle.offer(task(n), SERVICE, self.ip(n), false);
     }
 
     /// Applies a managers' list with these backends.

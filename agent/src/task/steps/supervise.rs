@@ -194,9 +194,15 @@ impl Actor {
     /// because connections from other nodes may arrive as soon as they do.
     fn offer(&self) {
         if let Some(address) = self.reporter.status.address {
-            self.context
-                .ingress
-                .offer(self.task(), self.assignment().service_id, address);
+            let assignment = self.assignment();
+            let is_in_project_network =
+                assignment.template.spec.has_compose_semantics && !assignment.networks.is_empty();
+            self.context.ingress.offer(
+                self.task(),
+                assignment.service_id,
+                address,
+                is_in_project_network,
+            );
         }
     }
 
