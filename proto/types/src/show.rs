@@ -13,7 +13,7 @@ pub use age::age;
 pub use bytes::bytes;
 pub use cpus::cpus;
 pub use duration::duration;
-pub use ports::ports;
+pub use ports::{port_follows, ports};
 
 /// Returns text such as `1 task` or `3 tasks`.
 #[must_use]

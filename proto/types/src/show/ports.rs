@@ -18,7 +18,7 @@ pub fn ports(ports: &[PortConfig]) -> String {
     while let Some(first) = rest.first() {
         let length = 1 + rest
             .windows(2)
-            .take_while(|pair| follows(pair[0], pair[1]))
+            .take_while(|pair| port_follows(pair[0], pair[1]))
             .count();
         shown.push(span(first, rest[length - 1]));
         rest = &rest[length..];
@@ -26,7 +26,9 @@ pub fn ports(ports: &[PortConfig]) -> String {
     shown.join(", ")
 }
 
-fn follows(before: &PortConfig, after: &PortConfig) -> bool {
+/// Returns whether the two ports are neighbours in one range.
+#[must_use]
+pub fn port_follows(before: &PortConfig, after: &PortConfig) -> bool {
     before.published != 0
         && (before.protocol, before.mode, before.host_ip)
             == (after.protocol, after.mode, after.host_ip)

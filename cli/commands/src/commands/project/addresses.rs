@@ -12,6 +12,7 @@ use muster_types::{
     endpoint::{PortConfig, PublishMode},
     node::NodeState,
     route::TlsMode,
+    show,
     stack::owner,
     task::TaskStatus,
     task_state::TaskState,
@@ -116,9 +117,9 @@ fn addresses(service: &ServiceView, tasks: &[&TaskView], nodes: &[NodeView]) -> 
             addresses.push(format!("{scheme}://{}{}", route.host, route.path));
         }
     }
-    for port in &service.ports {
-        if port.mode == PublishMode::Ingress {
-            addresses.extend(ingress_address(port, nodes));
+    for range in service.ports.chunk_by(show::port_follows) {
+        if range[0].mode == PublishMode::Ingress {
+            addresses.extend(ingress_address(range, nodes));
         }
     }
     for task in tasks.iter().filter(|task| task.is_active()) {
@@ -126,10 +127,11 @@ fn addresses(service: &ServiceView, tasks: &[&TaskView], nodes: &[NodeView]) -> 
         else {
             continue;
         };
-        for port in task.host_ports.iter().filter(|port| port.published != 0) {
+        let ranges = task.host_ports.chunk_by(show::port_follows);
+        for range in ranges.filter(|range| range[0].published != 0) {
             addresses.push(format!(
                 "{}, on node {}",
-                port_address(port, node),
+                range_address(range, node),
                 node.hostname()
             ));
         }
@@ -144,12 +146,15 @@ fn ready_nodes(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     nodes.iter().filter(|node| node.state == NodeState::Ready)
 }
 
-/// Returns the address of an ingress port on the first ready node that has opened it, and says where else it is open.
-fn ingress_address(port: &PortConfig, nodes: &[NodeView]) -> Option<String> {
+/// Returns the address of a range of ingress ports on the first ready node that has opened all of them, and says where
+/// else they are open.
+fn ingress_address(range: &[PortConfig], nodes: &[NodeView]) -> Option<String> {
+    let port = range.first()?;
+    let published = port.published..=range.last()?.published;
     let is_open = |node: &&NodeView| {
         node.closed_ports
             .iter()
-            .all(|closed| closed.port != port.published)
+            .all(|closed| !published.contains(&closed.port))
     };
     let node = ready_nodes(nodes).find(is_open)?;
     let remark = match bound_ip(port) {
@@ -160,7 +165,7 @@ fn ingress_address(port: &PortConfig, nodes: &[NodeView]) -> Option<String> {
         }
         Some(_) | None => "",
     };
-    Some(format!("{}{remark}", port_address(port, node)))
+    Some(format!("{}{remark}", range_address(range, node)))
 }
 
 /// Returns the only IP address on which the port is published, or `None` if it is published on all.
@@ -168,8 +173,10 @@ fn bound_ip(port: &PortConfig) -> Option<IpAddr> {
     port.host_ip.filter(|ip| !ip.is_unspecified())
 }
 
-/// Returns a string like `10.0.0.1:8080 (port 80/tcp)`.
-fn port_address(port: &PortConfig, node: &NodeView) -> String {
+/// Returns a string like `10.0.0.1:8080 (port 80/tcp)`, or `10.0.0.1:9000-9002 (ports 90-92/tcp)`. The range is not
+/// empty.
+fn range_address(range: &[PortConfig], node: &NodeView) -> String {
+    let port = &range[0];
     let address = match bound_ip(port) {
         Some(ip) => SocketAddr::new(ip, port.published).to_string(),
         None => {
@@ -180,5 +187,11 @@ fn port_address(port: &PortConfig, node: &NodeView) -> String {
             format!("{host}:{}", port.published)
         }
     };
-    format!("{address} (port {}/{})", port.target, port.protocol)
+    match range {
+        [_, .., last] => format!(
+            "{address}-{} (ports {}-{}/{})",
+            last.published, port.target, last.target, port.protocol
+        ),
+        _ => format!("{address} (port {}/{})", port.target, port.protocol),
+    }
 }
