@@ -200,7 +200,8 @@ impl StacksApi {
         }
         self.handle
             .replica
-            .read(|state| super::volumes_from::share_unnamed_volumes(state, &mut request));
+            .read(|state| super::volumes_from::share_unnamed_volumes(state, &mut request))
+            .or_else(|error| obstacles.defer(error))?;
         Ok(request)
     }
 
