@@ -88,6 +88,7 @@ impl DepartedTasks {
                     stack: String::new(),
                     tasks: Vec::new(),
                     member_names: Vec::new(),
+                    has_fixed_address: false,
                 });
             let mut task = task.clone();
             mark_gone(&mut task, Duration::ZERO);

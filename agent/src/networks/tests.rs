@@ -38,6 +38,7 @@ fn service(network: u128, id: u128) -> NetworkService {
         tasks: Vec::new(),
         stack: String::new(),
         member_names: Vec::new(),
+        has_fixed_address: false,
     }
 }
 

@@ -206,6 +206,7 @@ mod tests {
             tasks: Vec::new(),
             stack: String::new(),
             member_names: Vec::new(),
+            has_fixed_address: false,
         }
     }
 

@@ -287,6 +287,7 @@ impl From<&NetworkService> for v1::NetworkService {
             names: domain.names.clone(),
             stack: domain.stack.clone(),
             member_names: domain.member_names.clone(),
+            has_fixed_address: domain.has_fixed_address,
             virtual_address: domain.virtual_address.map(|address| address.to_string()),
             tasks: domain.tasks.iter().map(Into::into).collect(),
         }
@@ -305,6 +306,7 @@ impl TryFrom<v1::NetworkService> for NetworkService {
             names: wire.names,
             stack: wire.stack,
             member_names: wire.member_names,
+            has_fixed_address: wire.has_fixed_address,
             virtual_address: virtual_address.transpose()?,
             tasks: field::list("tasks", wire.tasks)?,
         })

@@ -387,6 +387,9 @@ pub struct NetworkService {
     /// The host names of its members, also of those without an address. No other DNS server is queried for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member_names: Vec<String>,
+    /// The user has chosen the virtual address. Other containers of the network see the tasks connect from it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_fixed_address: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

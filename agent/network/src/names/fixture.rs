@@ -75,6 +75,7 @@ pub(crate) fn service(
         tasks: tasks.iter().map(task).collect(),
         stack: String::new(),
         member_names: Vec::new(),
+        has_fixed_address: false,
     }
 }
 

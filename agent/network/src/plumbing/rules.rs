@@ -33,7 +33,7 @@ pub(super) const FIRST_VXLAN: u32 = 1 << 23;
 const NODE_CHARS: usize = 8;
 
 /// Sets and maps of the table with their types. Their elements can be replaced one set at a time.
-const SETS: [(&str, &str, &str); 13] = [
+const SETS: [(&str, &str, &str); 14] = [
     ("gateways", "map", "ifname : ipv4_addr"),
     ("bridges", "set", "ifname"),
     ("same", "set", "ifname . ifname"),
@@ -47,6 +47,7 @@ const SETS: [(&str, &str, &str); 13] = [
     ("gone", "set", "ipv4_addr"),
     ("kept", "set", "ipv4_addr"),
     ("dns", "set", "ipv4_addr"),
+    ("fixed", "map", "ifname . ipv4_addr : ipv4_addr"),
 ];
 
 /// Gateway address that this node has put on each bridge, by name of the bridge. The table keeps
@@ -180,6 +181,17 @@ impl Rules {
         let bridge = bridge(service.network_id);
         self.add("virtual", address.to_string());
         self.add("services", format!("{bridge:?} . {address} : goto {chain}"));
+        if service.has_fixed_address {
+            // The packets that reset the connections to a task that is gone must keep its address.
+            for task in &service.tasks {
+                if task.presence != Presence::Gone {
+                    self.add(
+                        "fixed",
+                        format!("{bridge:?} . {} : {address}", task.address),
+                    );
+                }
+            }
+        }
         let takers = if staying.is_empty() { ready } else { staying };
         self.services.insert(chain, balance(address, &takers));
     }
@@ -292,6 +304,8 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     // their own destination, which keeps later tables from leading them to a published port 53.
     // A task in `kept` may return. Its idle connections get no reset for a keep-alive probe. Its own first packets are
     // dropped until this host has noticed the return, because the replies would be refused.
+    // A connection gets its `fixed` source address on the host of the container that accepts it. Every host has that
+    // address on its bridge, so the replies reach no other host before they are translated back.
     let mut text = String::from(
         r#"  chain refuse {
     ip daddr @kept tcp flags == ack ct status assured drop
@@ -317,6 +331,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
   }
   chain postrouting {
     type nat hook postrouting priority srcnat - 10;
+    ip daddr @tasks meta l4proto { tcp, udp } snat to oifname . ip saddr map @fixed
     ip saddr . ip daddr @self masquerade
     ct status dnat ct original ip daddr @stopping masquerade
 "#,
@@ -484,6 +499,7 @@ mod tests {
             tasks: (1..=tasks).map(task).collect(),
             stack: String::new(),
             member_names: Vec::new(),
+            has_fixed_address: false,
         }
     }
 
@@ -561,6 +577,22 @@ mod tests {
         let text = rules(&view).whole();
         assert!(text.contains("chain service-10.1.254.1 {\n    dnat to 10.1.1.1\n"));
         assert!(!text.contains("add element ip muster-00000001 late"));
+    }
+
+    #[test]
+    fn the_tasks_of_a_service_connect_from_its_fixed_address() {
+        let mut view = view();
+        view.services[0].has_fixed_address = true;
+        view.services[0].tasks[1].is_ready = false;
+        view.services[0].tasks[2].presence = Presence::Gone;
+        let elements = [
+            r#""mu-00000000001" . 10.1.1.1 : 10.1.254.1"#,
+            r#""mu-00000000001" . 10.1.1.2 : 10.1.254.1"#,
+        ];
+        assert_eq!(
+            rules(&view).sets["fixed"],
+            BTreeSet::from(elements.map(str::to_owned))
+        );
     }
 
     #[test]

@@ -163,6 +163,7 @@ mod tests {
             tasks: vec![task(HERE), task(PEER), task(SIBLING), task(OTHER)],
             stack: String::new(),
             member_names: Vec::new(),
+            has_fixed_address: false,
         });
         view
     }

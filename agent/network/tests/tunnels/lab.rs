@@ -122,6 +122,7 @@ impl Lab {
             tasks: vec![task(0), task(1)],
             stack: String::new(),
             member_names: Vec::new(),
+            has_fixed_address: false,
         });
         view
     }

@@ -66,8 +66,8 @@ impl Project {
             } else if let Some(service) = stack.services.get_mut(fixed.service) {
                 let labels = &mut service.spec.labels;
                 labels.insert(address_label(name), fixed.address.to_string());
-                let text = "the service is reached at this address, but its tasks listen at addresses of their \
-                            own, and connect from those";
+                let text = "peers reach and see the service at this address, but its containers have other \
+                            addresses; its program must listen at 0.0.0.0";
                 findings.warning(fixed.at, &fixed.path, text);
             }
         }

@@ -13,8 +13,8 @@ use muster_types::{
     isolation::OnIsolation,
     members::MemberRole,
     network::{
-        AssignedNetwork, AttachedContainer, MTU, Network, NetworkAddress, NetworkAttachment,
-        NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Presence,
+        AssignedNetwork, AttachedContainer, MTU, Network, NetworkAddress, NetworkPeer,
+        NetworkService, NetworkTask, NodeNetwork, Presence,
     },
     service::{STACK_LABEL, Service},
     task::Task,
@@ -112,6 +112,9 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
                 virtual_address: None,
                 tasks: Vec::new(),
                 member_names: member_names(state, id),
+                has_fixed_address: known
+                    .zip(name)
+                    .is_some_and(|(service, name)| service.spec.fixed_address(name).is_some()),
             }
         });
         match holder {
@@ -232,6 +235,7 @@ fn container_view(
             role: None,
         }],
         member_names: Vec::new(),
+        has_fixed_address: false,
     }
 }
 
@@ -357,20 +361,21 @@ pub(super) fn assigned(state: &State, task: &Task) -> Vec<AssignedNetwork> {
     task.addresses.iter().filter_map(assigned).collect()
 }
 
-type Stack<'s> = Option<&'s String>;
-
 /// Returns the part of a service that the nodes of its networks receive.
-pub(crate) fn service_network_part(
-    service: &Service,
-) -> Option<(&[NetworkAttachment], &[NetworkAddress], Stack<'_>)> {
+pub(crate) fn service_network_part(service: &Service) -> Option<impl PartialEq> {
     let networks = &service.spec.task.networks;
     let addresses = &service.virtual_addresses;
+    let fixed_addresses: Vec<_> = networks
+        .iter()
+        .map(|attachment| service.spec.fixed_address(&attachment.network))
+        .collect();
     let is_in_any = !networks.is_empty() || !addresses.is_empty();
     is_in_any.then(|| {
         (
             &**networks,
             &**addresses,
             service.spec.labels.get(STACK_LABEL),
+            fixed_addresses,
         )
     })
 }

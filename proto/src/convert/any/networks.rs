@@ -209,6 +209,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
                 tasks,
                 stack: "shop".to_owned(),
                 member_names: Vec::new(),
+                has_fixed_address: virtual_address.is_some(),
             },
         )
 }

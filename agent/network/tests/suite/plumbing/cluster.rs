@@ -96,6 +96,7 @@ impl Cluster {
                 .collect(),
             stack: String::new(),
             member_names: Vec::new(),
+            has_fixed_address: false,
         });
         address
     }

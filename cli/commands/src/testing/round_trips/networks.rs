@@ -67,6 +67,7 @@ fn with_networks() -> DaemonState {
         ],
         stack: String::new(),
         member_names: Vec::new(),
+        has_fixed_address: false,
     }];
     world
 }

@@ -97,7 +97,10 @@ fn service_name(state: &State, id: ServiceId) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, sync::Arc};
+    use std::{
+        collections::{BTreeMap, BTreeSet},
+        sync::Arc,
+    };
 
     use muster_types::{
         id::{NetworkId, NodeId, TaskId},
@@ -115,6 +118,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        assign::networks,
         formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
         plan::{
             addresses::{Allocator, virtual_addresses},
@@ -205,6 +209,19 @@ mod tests {
             rolled_back: [].into(),
         };
         state.stacks.rows.insert("shop".to_owned(), Arc::new(stack));
+    }
+
+    #[test]
+    fn nodes_are_sent_which_address_is_fixed() {
+        let mut state = state("");
+        put(&mut state, 1, spec("dns", Some("10.9.0.2")));
+        put(&mut state, 2, spec("web", None));
+        let sent = networks::services(&state, NetworkId::from_bits(1), &BTreeSet::new());
+        let are_fixed: Vec<bool> = sent
+            .iter()
+            .map(|service| service.has_fixed_address)
+            .collect();
+        assert_eq!(are_fixed, [true, false]);
     }
 
     #[test]
