@@ -8,6 +8,7 @@ mod home;
 mod includes;
 mod keys;
 mod peers;
+mod recipes;
 mod select;
 mod text;
 mod unknowns;
