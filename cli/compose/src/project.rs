@@ -166,6 +166,8 @@ struct ProjectLoader<'a> {
     former_name: Option<String>,
     content_variables: ContentVariables,
     included_variables: environment::IncludedVariables<'a>,
+    /// The variables of the main project, from its first `include` on.
+    main_variables: Option<Variables<'a>>,
     included_settings: include::IncludedSettings,
     merge_history: MergeHistory,
     /// The chain of files that are being included or extended, from the outermost one. It shows cycles.
@@ -230,6 +232,7 @@ impl Project {
             former_name: None,
             content_variables: ContentVariables::default(),
             included_variables: environment::IncludedVariables::default(),
+            main_variables: None,
             included_settings: include::IncludedSettings::default(),
             merge_history: MergeHistory::default(),
             open_files: Vec::new(),

@@ -145,19 +145,60 @@ impl<'a> Variables<'a> {
         budget: &mut SizeBudget,
         findings: &mut Findings,
     ) {
-        let mut added: BTreeMap<String, String> = BTreeMap::new();
+        let texts = self.read_texts(paths, location, findings);
+        self.add_texts(&texts, budget, findings);
+    }
+
+    /// Like [`Self::add_files`], for the files that the caller has chosen in place of `.env`. Docker Compose takes its
+    /// own settings from all of them first, so each line sees the final value of a `COMPOSE_` variable.
+    pub fn add_chosen_files<'p>(
+        &mut self,
+        paths: impl IntoIterator<Item = &'p Path>,
+        location: Location,
+        budget: &mut SizeBudget,
+        findings: &mut Findings,
+    ) {
+        let texts = self.read_texts(paths, location, findings);
+        if self.dialect == Dialect::Compose {
+            let mut settings = self.clone();
+            // The second pass reports whatever is wrong.
+            settings.add_texts(&texts, &mut SizeBudget::default(), &mut Findings::default());
+            settings.retain_with_prefix("COMPOSE_");
+            self.files.extend(settings.files);
+        }
+        self.add_texts(&texts, budget, findings);
+    }
+
+    /// Returns the number and the content of each readable file.
+    fn read_texts<'p>(
+        &mut self,
+        paths: impl IntoIterator<Item = &'p Path>,
+        location: Location,
+        findings: &mut Findings,
+    ) -> Vec<(u16, String)> {
+        let mut texts = Vec::new();
         for path in paths {
-            let Some((file, text)) = text(path, location, self.dialect, self.outside, findings)
-            else {
-                self.is_incomplete = true;
-                continue;
-            };
+            let content = text(path, location, self.dialect, self.outside, findings);
+            self.is_incomplete |= content.is_none();
+            texts.extend(content);
+        }
+        texts
+    }
+
+    fn add_texts(
+        &mut self,
+        texts: &[(u16, String)],
+        budget: &mut SizeBudget,
+        findings: &mut Findings,
+    ) {
+        let mut added: BTreeMap<String, String> = BTreeMap::new();
+        for (file, text) in texts {
             let outer = OuterVariables {
                 overrides: &|name| self.get(name),
                 defaults: &|name| added.get(name).cloned(),
             };
-            let env_file = dotenv::read(&text, self.dialect, outer, budget);
-            report(&env_file, file, self.is_incomplete, findings);
+            let env_file = dotenv::read(text, self.dialect, outer, budget);
+            report(&env_file, *file, self.is_incomplete, findings);
             added.extend(env_file.variables);
         }
         if !added.is_empty() {

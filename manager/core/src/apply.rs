@@ -108,7 +108,7 @@ pub fn apply_with_events(
                 backup_settings::follow_labels_in_format_16(state);
                 owners::follow_mounts(state);
             }
-            touched.nodes_with_data(state, stamp.version());
+            touched.nodes_that_follow_labels(state, stamp.version());
             before.compare(state, emitted);
             emitted.append(&mut touched.events);
             outcome

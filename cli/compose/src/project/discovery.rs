@@ -75,7 +75,7 @@ impl<'a> ProjectLoader<'a> {
             (Dialect::Compose, _) => variables.add("PWD", &working_dir.to_string_lossy()),
         }
         let env_files = self.env_files(request, working_dir);
-        variables.add_files(
+        variables.add_chosen_files(
             env_files.iter().map(PathBuf::as_path),
             COMMAND_LINE,
             &mut self.budget,

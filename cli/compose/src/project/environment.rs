@@ -99,7 +99,7 @@ fn fill_mapping(
 pub(super) fn check_inherited_values(
     service: &Map,
     variables: &Variables<'_>,
-    outer_variables: &Variables<'_>,
+    main_variables: &Variables<'_>,
     findings: &mut Findings,
 ) {
     let environment = service.get("environment").and_then(Node::as_map);
@@ -108,7 +108,7 @@ pub(super) fn check_inherited_values(
         let is_from_mapping = node.key != node.at;
         if node.is_null()
             && is_from_mapping
-            && outer_variables.get(name).is_none()
+            && main_variables.get(name).is_none()
             && variables.get(name).is_some()
         {
             findings.warning(node.key, "", unset_in_compose(name));

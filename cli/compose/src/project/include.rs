@@ -158,6 +158,10 @@ impl<'a> ProjectLoader<'a> {
         outer_scope: &ProjectScope<'a>,
     ) -> Node {
         let files: Vec<_> = files.iter().map(|path| (path.clone(), at)).collect();
+        let main_variables = self
+            .main_variables
+            .get_or_insert_with(|| outer_scope.variables.clone())
+            .clone();
         let mut root = self.load_files(&files, scope);
         // The including project does not know this project's variables, so they are applied or recorded now.
         for service in services(&mut root) {
@@ -168,7 +172,7 @@ impl<'a> ProjectLoader<'a> {
                 environment::check_inherited_values(
                     service,
                     &scope.variables,
-                    &outer_scope.variables,
+                    &main_variables,
                     self.findings,
                 );
             }

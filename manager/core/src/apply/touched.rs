@@ -8,7 +8,7 @@ use muster_types::{
     node::{Node, Role},
     service::Service,
     task::Task,
-    task_state::TaskState,
+    task_state::{DesiredState, TaskState},
 };
 
 use crate::{assign, assign::networks, cluster::events, plan::DirtySet, state::State};
@@ -75,22 +75,23 @@ impl TouchedObjects {
     }
 
     /// The labels of a service decide which bind mounts its tasks claim, and whether they wait for other writers.
-    /// `version` is that of the change.
-    pub(super) fn nodes_with_data(
+    /// They also have the timeout for its stopping tasks. `version` is that of the change.
+    pub(super) fn nodes_that_follow_labels(
         &mut self,
         state: &State,
         version: muster_types::version::Version,
     ) {
-        let has_data = |task: &&Task| {
+        let follows_labels = |task: &&Task| {
             let mut mounts = task.template.spec.container.mounts.iter();
-            mounts.any(|mount| mount.data_source().is_some())
+            task.desired >= DesiredState::Shutdown
+                || mounts.any(|mount| mount.data_source().is_some())
         };
         let changed = self.services.iter().filter_map(|id| state.service(*id));
         let tasks = changed
             .filter(|service| service.version == version)
             .flat_map(|service| state.tasks_of_service(service.id));
         self.nodes
-            .extend(tasks.filter(has_data).filter_map(|task| task.node_id));
+            .extend(tasks.filter(follows_labels).filter_map(|task| task.node_id));
     }
 
     /// `services` must be complete.

@@ -128,7 +128,7 @@ impl Comparison<'_> {
             );
         }
         if !self.is_rollback && peers::is_project(self.target) {
-            self.await_restarting_services(&mut changes);
+            self.keep_restarting_services(&mut changes);
             self.rerun_awaited_jobs(&mut changes, &mut difference.notes);
         }
         let mut needed = BTreeSet::new();
@@ -179,9 +179,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// Lets an unchanged new service go on restarting if one of its peers changes. That change may be the repair that it
-    /// waits for, and a rollout would fail it at its first exit.
-    fn await_restarting_services(&self, changes: &mut [PlannedChange]) {
+    /// Lets an unchanged new service go on restarting if one of its peers changes. That change may be the repair that
+    /// it waits for, and a rollout would fail it at its first exit.
+    fn keep_restarting_services(&self, changes: &mut [PlannedChange]) {
         let Some(stack) = self.state.stack(self.stack) else {
             return;
         };

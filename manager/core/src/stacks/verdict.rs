@@ -169,8 +169,8 @@ impl StepMonitor {
         }
     }
 
-    /// Returns whether a service that keeps failing gets further attempts. Its progress deadline still applies, from the
-    /// last progress of a peer.
+    /// Returns whether a service that keeps failing gets further attempts. Its progress deadline still applies, from
+    /// the last progress of a peer.
     fn waits_for_peers(
         &mut self,
         view: &StepView<'_>,

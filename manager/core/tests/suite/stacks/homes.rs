@@ -336,7 +336,7 @@ fn services_without_data_outlive_the_home_together_and_rejoin_it_at_the_next_up(
     assert_eq!(cluster.nodes_of(&["cache", "web"]), refuge);
 
     let notes = cluster.up("shop", SHOP);
-    assert!(notes.contains("node n1: cache.1, web.1"), "{notes}");
+    assert!(notes.contains("node n1: cache.1 and web.1"), "{notes}");
     assert_eq!(cluster.nodes_of(&["db", "files", "cache", "web"]), [1]);
     assert!(cluster.plan("shop", SHOP).begin.is_none());
 }

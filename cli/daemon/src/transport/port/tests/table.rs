@@ -286,10 +286,14 @@ async fn every_rpc_by_every_caller() {
         Volumes/MoveVolume: manager, local
         Volumes/BackUpVolume: manager, local
         Volumes/RestoreVolume: manager, local
+        Volumes/RestoreVolumePath: manager, local
+        Volumes/BackUpVolumes: manager, local
+        Volumes/RestoreStack: manager, local
         Volumes/VerifyVolume: manager, local
         Volumes/GetVolumeOperation: manager, local
         Volumes/CancelVolumeOperation: manager, local
         Volumes/ListBackups: manager, local
+        Volumes/ListStackBackups: manager, local
         Volumes/PutBackupStore: manager, local
         Volumes/ListBackupStores: manager, local
         Volumes/DeleteBackupStore: manager, local
