@@ -203,7 +203,7 @@ generate() {
     done
 }
 serves() {
-    page=$(admin exec proxy_nginx wget -T 2 -qO- "http://$(sed -n "s/^$1 //p" upstreams)/")
+    page=$(admin exec proxy_nginx timeout 3 wget -qO- "http://$(sed -n "s/^$1 //p" upstreams)/")
     is "$page" "$(admin exec $2 hostname)"
 }
 "#;

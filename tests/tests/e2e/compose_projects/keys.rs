@@ -27,7 +27,7 @@ fn a_fixed_address_leads_to_its_service_and_an_alias_to_two() {
     let laptop = laptop(&engine::real());
     laptop.write("shop/compose.yml", &format!("{QUICK}{ADDRESSES}"));
     in_project(&laptop, "admin up");
-    laptop.until("admin exec shop_b wget -T 2 -qO- fixed | grep resolver");
+    laptop.until("admin exec shop_b timeout 3 wget -qO- fixed | grep resolver");
     laptop.until("[ $(admin exec shop_dns nslookup -type=a pool. | grep -c '^Name:') = 2 ]");
     laptop.fails(
         "cd shop; admin up -p staging",

@@ -111,7 +111,7 @@ fn a_takeover_keeps_the_proxy_connected_and_the_files_of_the_host_current() {
     on_server("docker-compose down; admin up; admin exec shop_web sh -c 'echo task >>/users.json'");
     assert_eq!(laptop.ok("xargs <shop/users.json"), "host task");
     on_server(
-        "cd ../edge; timeout 30 sh -c 'until docker-compose exec -T proxy wget -qO- -T 2 http://web/
+        "cd ../edge; timeout 30 sh -c 'until docker-compose exec -T proxy timeout 3 wget -qO- http://web/
         do sleep 0.2; done'
         docker-compose down",
     );
