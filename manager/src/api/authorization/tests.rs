@@ -265,6 +265,7 @@ fn each_method_lists_its_allowed_callers() {
         VolumeData/Export: manager, local
         VolumeData/Upload: manager, local
         Volumes/BackUpVolume: manager, local
+        Volumes/BackUpVolumes: manager, local
         Volumes/CancelVolumeOperation: manager, local
         Volumes/CreateVolume: manager, local
         Volumes/DeleteBackupStore: manager, local
@@ -272,12 +273,15 @@ fn each_method_lists_its_allowed_callers() {
         Volumes/GetVolumeOperation: manager, local
         Volumes/ListBackupStores: manager, local
         Volumes/ListBackups: manager, local
+        Volumes/ListStackBackups: manager, local
         Volumes/ListVolumes: manager, local
         Volumes/MoveVolume: manager, local
         Volumes/PutBackupStore: manager, local
         Volumes/ReplaceOriginal: manager, local
         Volumes/ReplaceVolume: manager, local
+        Volumes/RestoreStack: manager, local
         Volumes/RestoreVolume: manager, local
+        Volumes/RestoreVolumePath: manager, local
         Volumes/UpdateVolumes: manager, local
         Volumes/VerifyVolume: manager, local
         Whereabouts/Tell: new manager, demoted, manager
