@@ -253,6 +253,7 @@ fn step(state: &State, down: &Down, stack: &Stack, step: &DeploymentStep) -> v1:
         shown.is_job = service.run.is_some();
         shown.complete = count(summary.complete);
         shown.is_scheduled = service.schedule().is_some();
+        shown.is_stopped = service.spec.is_stopped();
         shown.before_update_id = runs::present_hook(state, service)
             .filter(|_| action == Action::Change && is_running)
             .map(|id| id.to_string())

@@ -168,8 +168,12 @@ fn line(step: &v1::StackStep) -> Option<String> {
         (State::Pending | State::Unspecified, _)
         | (State::Done, Action::Wait | Action::Restore) => return None,
         (State::Running, Action::Remove) => format!("{name}: waiting until its tasks have stopped"),
+        (State::Running, _) if step.is_stopped => return None,
         (State::Running, _) => format!("{name}: {}", counts(step, reason(step))),
         (State::Done, Action::Remove) => format!("removed {noun} {name}"),
+        (State::Done, _) if step.is_stopped => {
+            format!("{noun} {name} is deployed, but not started")
+        }
         (State::Done, _) if step.is_scheduled => format!("job {name} runs on its schedule"),
         (State::Done, _) if step.is_job => {
             let tasks = counted(ready, "task");
@@ -204,7 +208,7 @@ fn bars(steps: &[v1::StackStep]) -> Vec<String> {
     )];
     let running_steps: Vec<_> = steps
         .iter()
-        .filter(|step| step.state() == State::Running)
+        .filter(|step| step.state() == State::Running && !step.is_stopped)
         .take(BARS_MAX)
         .collect();
     let name_lengths = running_steps.iter().map(|step| step.name.len());
@@ -333,6 +337,23 @@ mod tests {
         response.rejoin_failure = "node n1 is down".to_owned();
         let error = outcome("shop", &response).expect_err("a failure");
         assert!(error.contains("its home: node n1 is down"), "{error}");
+    }
+
+    #[test]
+    fn a_stopped_service_is_reported_without_counts() {
+        let step = |state: State| v1::StackStep {
+            kind: Kind::Service.into(),
+            name: "web".to_owned(),
+            state: state.into(),
+            is_stopped: true,
+            ..v1::StackStep::default()
+        };
+        assert_eq!(line(&step(State::Running)), None);
+        assert_eq!(bars(&[step(State::Running)]), ["0 of 1 step done"]);
+        assert_eq!(
+            line(&step(State::Done)).as_deref(),
+            Some("service web is deployed, but not started")
+        );
     }
 
     #[test]
