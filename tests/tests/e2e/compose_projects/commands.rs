@@ -45,7 +45,10 @@ fn stack_deploy_says_that_it_built_nothing() {
     let laptop = Laptop::new(binary(), &Engine::Sim, 1);
     let services = "services: {web: {build: .}, api: {<<: *app, build: .}}";
     laptop.write("compose.yml", &format!("{QUICK}\n{services}"));
-    let said = laptop.ok("admin stack deploy --dry-run -c compose.yml shop 2>&1");
+    let said = laptop.fails(
+        "admin stack deploy --dry-run -c compose.yml shop",
+        "the cluster has no image shop_web; add --build",
+    );
     for key in ["api", "web"] {
         let warning = format!("nothing was built: service {key} has build:");
         assert!(said.contains(&warning), "{said}");

@@ -40,7 +40,8 @@ fn a_project_is_operated_by_short_names_without_its_secrets() {
         ))
     };
     in_project(
-        r#"admin volume create old; touch web.env; PASSWORD=1 admin up; rm web.env
+        r#"admin volume create old; admin stack allow shop --volume old
+        touch web.env; PASSWORD=1 m up; rm web.env
         is "$(m ps --services)" 'agent db web'
         is "$(cd /; m -p shop ps --format '{{.Name}}' web)" 'shop_web.1 shop_web.2'
         echo kept | admin exec db tee /data/a /store/a /uploads/a

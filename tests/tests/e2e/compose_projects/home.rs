@@ -18,9 +18,12 @@ volumes:
   run: {driver_opts: {type: tmpfs, device: tmpfs}}
 "#;
 
-/// `hosts STACK` prints the nodes with tasks of the stack, and `home STACK` its cell in `stack ls`.
+/// `hosts STACK` prints the nodes with tasks of the stack, `home STACK` its cell in `stack ls`, and `running_on NODE`
+/// the names of the tasks of `shop` that run there. Nodes are named by id, because the test hosts share a hostname.
 const FUNCTIONS: &str = r#"
-hosts() { admin stack ps --filter desired-state=running --format '{{.Node}}' $1 | sort -u | xargs; }
+tasks_on() { admin node ps -f desired-state=running -f name=$2_ --format '{{.Name}} {{.CurrentState}}' $1; }
+running_on() { tasks_on $1 shop | awk '$2 == "Running" { print $1 }' | xargs; }
+hosts() { for node in $(admin node ls -q); do [ -z "$(tasks_on $node $1)" ] || echo $node; done | xargs; }
 home() { admin stack ls --format '{{.Name}} {{.Home}}' | sed -n "s/^$1 //p"; }
 "#;
 
@@ -46,7 +49,7 @@ fn a_project_begins_on_one_node_and_moves_as_a_whole() {
         has files 'cat /uploads/a' kept; has web 'cat /run/php/sock' up"#;
     in_project(&laptop, &format!("{FUNCTIONS}{script}"));
     laptop.fails(
-        "admin stack move shop --to $(admin node ls --format '{{.Hostname}} {{.Availability}}' \
+        "admin stack move shop --to $(admin node ls --format '{{.ID}} {{.Availability}}' \
          | awk '$2 == \"Drain\" { print $1 }')",
         "is drained",
     );
@@ -74,21 +77,20 @@ fn services_without_data_outlive_the_home_together_and_rejoin_it() {
     laptop.ok(&format!("admin node update --label-add disk=fast {node}"));
     let is_together = format!(r#"{FUNCTIONS}[ "$(hosts shop)" = "$(home shop)" ]"#);
     in_project(&laptop, &format!("admin up; {is_together}"));
+    assert_eq!(laptop.ok(&format!("{FUNCTIONS}home shop")), node);
 
-    let running = "admin stack ps --filter desired-state=running --format '{{.Name}} {{.Node}} {{.CurrentState}}' shop";
-    let home = laptop.ok(&format!("{FUNCTIONS}home shop"));
-    let home = home.trim();
     let is_elsewhere = format!(
-        "[ $({running} | grep -v ' {home} ' | grep Running | cut -d' ' -f2 | uniq -c | awk '{{ print $1 }}') = 2 ]"
+        "{FUNCTIONS}for node in $(admin node ls -q | grep -vx {node}); do running_on $node; done \
+         | grep -x 'shop_cache.1 shop_web.1'"
     );
     laptop.while_powered_off(2, |laptop| {
         laptop.until(&is_elsewhere);
     });
     laptop.until(&format!(
-        "{running} | grep 'shop_db.* Running'; {is_elsewhere}"
+        r#"{is_elsewhere}; [ "$(running_on {node})" = shop_db.1 ]"#
     ));
     laptop.until(&format!(
-        "{{ admin cluster check || true; }} | grep 'muster stack move shop --to {home}'"
+        "{{ admin cluster check || true; }} | grep 'muster stack move shop --to {node}'"
     ));
 
     let said = in_project(&laptop, "admin up 2>&1");

@@ -104,21 +104,22 @@ fn run_works_before_the_first_up_and_never_uses_an_outdated_definition() {
         r#"echo secret >key; run() { muster --context ci run "$@"; }
         said=$(echo input | run --rm web sh -c 'cat - /run/secrets/key >/data/first; wget -qO /dev/null db; ls /data')
         [ "$said" = first ]
+        run tool 2>&1 | grep -x 'service shop_tool is deployed, but not started'
         code=0; run -e CODE=7 web sh -c 'exit $CODE' || code=$?; [ $code = 7 ]
         [ "$(run tool)" = 'tool default' ]; [ "$(run tool -d --rm)" = 'tool -d --rm' ]
         [ "$(run --entrypoint 'echo other' tool word)" = 'other word' ]
 
         up --remove-orphans; has web 'cat /data/first' 'input secret'
         tasks=$(admin service ps -q shop_web)
-        [ "$(run web printenv VERSION)" = 1 ]
+        [ "$(run web sh -c 'echo $VERSION')" = 1 ]
         echo newer >key
         [ "$(VERSION=2 run web sh -c 'echo $VERSION | cat - /run/secrets/key | xargs | tee /data/a')" = '2 newer' ]
         has web 'cat /data/a /run/secrets/key' '2 newer secret'
-        [ "$(cd /; run -p shop web printenv VERSION)" = 1 ]
+        [ "$(cd /; run -p shop web sh -c 'echo $VERSION')" = 1 ]
         [ "$(admin service ps -q shop_web)" = "$tasks" ]
         up; has web 'cat /run/secrets/key' newer
 
-        admin stop web; [ "$(VERSION=2 run web printenv VERSION)" = 2 ]
+        admin stop web; [ "$(VERSION=2 run web sh -c 'echo $VERSION')" = 2 ]
         [ -z "$(admin service ps -q -f desired-state=running shop_web)" ]"#,
     );
     laptop.fails("cd shop; admin run -p 8080:80 web", "publishes no ports");
