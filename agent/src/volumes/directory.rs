@@ -644,7 +644,7 @@ fn marker_suffix(Marker { id, generation }: Marker) -> String {
 }
 
 /// Creates a directory with the mode that the engines give to a new volume.
-fn create_directory(path: &Path) -> io::Result<()> {
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }

@@ -25,7 +25,9 @@ use muster_types::{
 };
 use rustix::fs::{AtFlags, CWD, linkat};
 
-use super::{Volumes, blocking, delivery, disk_error, removed::RemovedData};
+use super::{
+    Volumes, blocking, delivery, directory::create_directory, disk_error, removed::RemovedData,
+};
 use crate::{
     executor::{ExecutorError, Result, volumes::VolumeStore},
     files::Files,
@@ -155,6 +157,8 @@ fn prepare(
     part: Option<VolumePart>,
     moment: Moment,
 ) -> io::Result<(Vec<delivery::DeliveryWarning>, Option<PathBuf>)> {
+    // No claim has created the directory of a volume that is not pinned.
+    create_directory(data)?;
     let mut warnings = Vec::new();
     let is_one_file = part == Some(VolumePart::File);
     let part_path = part.as_ref().map(|part| match part {

@@ -25,7 +25,7 @@ use super::{
     run::on_disk,
     verification::{STABLE_AFTER, wait_for_step},
 };
-use crate::executor::volumes::VolumeStore;
+use crate::{executor::volumes::VolumeStore, volumes::directory::create_directory};
 
 /// Name of the file to which the volume process restores a dump.
 const DUMP_FILE: &str = "dump";
@@ -115,15 +115,16 @@ async fn create_scratch(
         .ok_or("the daemon cannot reach the engine's volumes; choose another node")?;
     let present = PathBuf::from(data);
     let created = scratch.clone();
-    on_disk(move || copy_owner(&present, &created)).await?;
+    on_disk(move || create_like(&present, &created)).await?;
     Ok(LoadPaths {
         staging: staging.into(),
         scratch,
     })
 }
 
-/// Does nothing unless `from` is a directory. Blocks.
-fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
+/// Creates the directory `to` if it is missing. If `from` is a directory, `to` gets its owner and its mode. Blocks.
+fn create_like(from: &Path, to: &Path) -> io::Result<()> {
+    create_directory(to)?;
     let Some(stat) = fs::metadata(from).ok().filter(fs::Metadata::is_dir) else {
         return Ok(());
     };
