@@ -27,7 +27,7 @@ fn a_project_is_backed_up_at_one_moment_and_restored_into_staging() {
     let said = run(
         &laptop,
         "mkdir store; admin backup-store add nas $PWD/store >password
-        admin up -p shop; admin up -p staging
+        admin up -p shop; admin up -p staging; admin stack allow shop --backup-store nas
         admin exec shop_db sh -c 'echo orders | tee /db/rows /unnamed/rows'
         admin exec shop_web sh -c 'echo photo >/uploads/a'
         admin exec staging_db sh -c 'echo trial >/db/rows'
@@ -157,7 +157,8 @@ fn a_dump_is_restored_in_one_step_also_after_its_host_is_lost() {
         &laptop,
         &format!(
             "mkdir store; admin backup-store add nas $PWD/store >password
-            admin node update --availability pause {manager}; admin up -p shop
+            admin stack allow shop --backup-store nas
+            admin node update --availability pause {manager}; muster --context ci up -p shop
             admin exec shop_db sh -c 'echo orders >/db/rows'; admin exec shop_web sh -c 'echo photo >/uploads/a'
             admin stack backup shop
             admin exec shop_db sh -c 'echo later | tee /db/rows /same-container'"
