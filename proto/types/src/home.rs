@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{NodeId, OperationId, ServiceId, TaskId},
+    mount::plain_path,
     service::ServiceSpec,
     task::Slot,
     time::Timestamp,
@@ -14,6 +15,16 @@ use crate::{
 
 /// Label of a service. With `true`, its tasks and volumes are placed without regard to the home of its stack.
 pub const SPREAD_LABEL: &str = "muster.spread";
+
+/// Label of a service with the name of the node on which Docker Compose has run its project. The project begins there.
+pub const FIRST_NODE_LABEL: &str = "muster.first_node";
+
+/// Returns the label of a service with the name of the node whose data at `path` is meant, until that path is pinned.
+#[must_use]
+pub fn first_node_label(path: &str) -> String {
+    let path = plain_path(path).replace(char::is_whitespace, "");
+    format!("{FIRST_NODE_LABEL}.{path}")
+}
 
 impl ServiceSpec {
     #[must_use]

@@ -4,6 +4,7 @@ mod api;
 mod commands;
 mod daily;
 mod data;
+mod first_node;
 mod home;
 mod includes;
 mod keys;

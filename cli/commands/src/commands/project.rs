@@ -15,6 +15,7 @@ mod bound_volumes;
 pub(crate) mod current;
 pub mod down;
 pub mod exec;
+mod first_nodes;
 mod homes;
 mod included_names;
 pub mod logs;

@@ -198,6 +198,7 @@ pub(super) async fn deploy(
             let _ = std::fs::create_dir_all(directory);
         }
     }
+    super::first_nodes::record(&mut stack, &cluster);
     removed_volumes::mark_external_volumes(&mut stack);
     let part = choices.finish(&project, &mut stack, &cluster);
     let wait_seconds = args.wait_timeout.filter(|seconds| *seconds > 0);

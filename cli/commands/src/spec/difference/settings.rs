@@ -12,7 +12,7 @@ use muster_types::{
     engine_options::{EngineOptions, LogDriver},
     file::{FileLayout, FileMount},
     health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
-    home::SPREAD_LABEL,
+    home::{FIRST_NODE_LABEL, SPREAD_LABEL},
     members::TrafficChecks,
     mount::{BindOptions, Mount, MountSource, VolumeOptions, VolumePart},
     network::{
@@ -607,7 +607,10 @@ impl Settings {
 
 /// Returns the key that has led to a label of a service, or `None` if the label only repeats another setting.
 fn key_of_label(label: &str) -> Option<String> {
-    if DERIVED_LABELS.contains(&label) || label.starts_with(&format!("{SOURCE_LABEL}.")) {
+    if DERIVED_LABELS.contains(&label)
+        || label.starts_with(FIRST_NODE_LABEL)
+        || label.starts_with(&format!("{SOURCE_LABEL}."))
+    {
         return None;
     }
     if let Some((_, key)) = KEYS_OF_LABELS.iter().find(|(known, _)| *known == label) {

@@ -1,9 +1,11 @@
 //! Chooses the first node of a plain named volume.
 //!
 //! A name without a pinned volume may still have data on the nodes, and the first binding follows that data. The node
-//! of the slot's last task comes first. Otherwise, if several nodes have data, the task waits for `volume adopt`.
+//! of the slot's last task comes first. Otherwise, if several nodes have data, the one on which Docker Compose has run
+//! the project wins, or else the task waits for `volume adopt`.
 
 use muster_types::{
+    home::FIRST_NODE_LABEL,
     host_storage::HostStorage,
     id::NodeId,
     service::Service,
@@ -60,8 +62,19 @@ impl Pins<'_> {
                 is_provisional: true,
             }),
             [only] => Ok(with_data_on(*only)),
-            several => Err(self.choice_between(several)),
+            several => match self.labelled_node(service, FIRST_NODE_LABEL) {
+                Some(node) if several.contains(&node) => Ok(with_data_on(node)),
+                Some(_) | None => Err(self.choice_between(several)),
+            },
         }
+    }
+
+    /// Returns the node that this label of the service names, if it satisfies the service's constraints.
+    pub(in crate::plan) fn labelled_node(&self, service: &Service, key: &str) -> Option<NodeId> {
+        let name = service.spec.labels.get(key)?;
+        let mut nodes = self.state.nodes().map(|node| node.id);
+        let node = nodes.find(|node| node_name(self.state, *node) == *name)?;
+        self.suits(service, node).then_some(node)
     }
 
     /// Returns whether the node satisfies the service's constraints.

@@ -1,12 +1,15 @@
 //! Chooses the first node of host storage, which is a bind mount or a volume on a path or a device.
 //!
 //! Unlike a plain volume, it may exist on any number of hosts before Muster has used it, as after `git clone` on each.
-//! Copies with equal digests are interchangeable. Between different ones, a user has to choose.
+//! Copies with equal digests are interchangeable. Between different ones, a user has to choose, unless
+//! `muster up` has recorded the node that it means.
 
 use std::collections::BTreeSet;
 
 use muster_types::{
+    home::first_node_label,
     id::NodeId,
+    node::Availability,
     service::Service,
     task::{Slot, Template},
     volume::{ExpectedContent, UnsearchedNodes, VolumeCopy},
@@ -40,8 +43,8 @@ impl Candidates {
 }
 
 impl Pins<'_> {
-    /// Returns the node of the slot's last task, or else the one that has the files. Fails if suitable nodes have
-    /// different files.
+    /// Returns the node of the slot's last task, or else the one that the spec records, or else the one that has the
+    /// files. Fails if suitable nodes have different files.
     pub(super) fn first_site_of_storage(
         &self,
         service: &Service,
@@ -64,6 +67,9 @@ impl Pins<'_> {
         {
             return Ok(unbound(Some(node)));
         }
+        if let Some(node) = self.recorded_node(service, mounted).filter(is_current) {
+            return Ok(unbound(Some(node)));
+        }
         let holders = self.holders(service, &mounted.name);
         match holders.as_slice() {
             [] => Ok(unbound(None)),
@@ -80,6 +86,16 @@ impl Pins<'_> {
                 Err(self.choice_between(&several.iter().map(|(node, _)| *node).collect::<Vec<_>>()))
             }
         }
+    }
+
+    /// Returns the node on which `muster up` has found the path. One that takes no new tasks counts only if it has
+    /// files there.
+    fn recorded_node(&self, service: &Service, mounted: &MountedVolume<'_>) -> Option<NodeId> {
+        let label = first_node_label(mounted.mount.bind_source()?);
+        let node = self.labelled_node(service, &label)?;
+        let is_active = self.state.node(node)?.spec.availability == Availability::Active;
+        let copy = self.state.volumes().copy(&mounted.name, node);
+        (is_active || copy.and_then(rank).is_some()).then_some(node)
     }
 
     /// Returns whether the volume is host storage that is not pinned yet. The slot's other data may then decide between

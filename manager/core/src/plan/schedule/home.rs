@@ -1,8 +1,8 @@
 //! Keeps a stack together on its home node. [`homes`] decides which slots belong there.
 //!
 //! The home is the node with most of the stack's data, or else with most of its tasks. A stack that has neither gets
-//! the node that takes the most of it, and among equals the one with the least load. The same ranking finds one node
-//! for all tasks whose home is down or full.
+//! the node on which Docker Compose has run it, or else the node that takes the most of it, and among equals the one
+//! with the least load. The same ranking finds one node for all tasks whose home is down or full.
 //!
 //! Invariants:
 //! - A task without volumes takes no room that the project's services with volumes still need.
@@ -17,7 +17,7 @@ use std::{
 };
 
 use muster_types::{
-    home::{MoveCause, MoveStep},
+    home::{FIRST_NODE_LABEL, MoveCause, MoveStep},
     id::{NodeId, ServiceId},
     node::{Availability, EngineHealth, Node, NodeState},
     pin::ImagePin,
@@ -267,7 +267,7 @@ impl<'a> Placer<'a> {
                 .as_ref()
                 .is_none_or(|candidates| candidates.nodes.contains(node))
         };
-        for node in self.preferred_nodes(stack, &slots, service, slot) {
+        for node in self.preferred_nodes(pins, stack, &slots, service, slot) {
             if !has_paths(&node) || self.lacks_image(service, template, slot, node) {
                 continue;
             }
@@ -305,6 +305,7 @@ impl<'a> Placer<'a> {
     /// Returns the nodes that a slot of the home tries first, in order.
     fn preferred_nodes(
         &self,
+        pins: &Pins<'_>,
         stack: &Stack,
         slots: &[HomeSlot<'_>],
         service: &Service,
@@ -331,11 +332,14 @@ impl<'a> Placer<'a> {
                 last_node.filter(|node| slots.iter().any(|other| other.task_node == Some(*node))),
             );
         }
+        let home = established_home(slots).or_else(|| self.former_home(stack, slots));
+        let compose_node = pins.labelled_node(service, FIRST_NODE_LABEL);
+        nodes.extend(compose_node.filter(|node| home.is_none_or(|home| home == *node)));
         // The first volume needs a node that also takes the others, which only the ranking finds.
         let pins_first_volume = crate::volumes::pins_volumes(&service.template, &service.spec)
             && slots.iter().all(|other| other.data_node.is_none());
         if !pins_first_volume {
-            nodes.extend(established_home(slots).or_else(|| self.former_home(stack, slots)));
+            nodes.extend(home);
         }
         nodes
     }
