@@ -65,7 +65,7 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     assert_eq!(lab.muster("volume ls --quiet"), "db\nlogs");
     assert!(
         lab.muster("volume ls --format {{.Verified}}")
-            .contains("ago, in ")
+            .contains("ago, took ")
     );
     assert_eq!(lab.shell("app", "cat /v/rows /logs/rows"), "second\nkept");
     assert_eq!(lab.muster("service ps --quiet app"), task);
