@@ -165,6 +165,8 @@ pub struct Placer<'a> {
     focuses: Vec<ServiceCache<'a>>,
     /// What belongs at the homes of the stacks that were queried, by their names.
     applications: BTreeMap<&'a str, Arc<Application<'a>>>,
+    /// The homes that have taken the latest task of their stack, by the names of the stacks.
+    homes: BTreeMap<&'a str, home::KnownHome>,
 }
 
 impl<'a> Placer<'a> {
@@ -182,6 +184,7 @@ impl<'a> Placer<'a> {
             common: None,
             focuses: Vec::new(),
             applications: BTreeMap::new(),
+            homes: BTreeMap::new(),
         }
     }
 

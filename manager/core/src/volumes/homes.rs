@@ -51,7 +51,8 @@ impl<'a> Application<'a> {
                 (None, Some(present)) => Cow::Borrowed(present),
                 (None, None) => continue,
             };
-            if is_home_slot(state, &service, Slot::Number(1), is_project) {
+            let is_of_project = is_project && may_be_of_project(&service.spec);
+            if is_home_slot(state, &service, Slot::Number(1), is_of_project) {
                 services.push(service);
             }
         }
@@ -102,8 +103,16 @@ pub(crate) fn stack_of<'a>(state: &'a State, service: &Service) -> Option<&'a St
 
 /// Returns whether the slot's tasks belong at the home of the service's stack.
 pub(crate) fn belongs_at_home(state: &State, service: &Service, slot: Slot) -> bool {
-    stack_of(state, service)
-        .is_some_and(|stack| is_home_slot(state, service, slot, is_project(stack)))
+    stack_of(state, service).is_some_and(|stack| {
+        let is_of_project = may_be_of_project(&service.spec) && is_project(stack);
+        is_home_slot(state, service, slot, is_of_project)
+    })
+}
+
+/// Returns false if the spec alone shows that `muster up` has not deployed it. That spares [`is_project`], which
+/// examines every service of any other stack.
+pub(crate) fn may_be_of_project(spec: &ServiceSpec) -> bool {
+    spec.is_of_project() || spec.mode.is_job()
 }
 
 fn is_home_slot(state: &State, service: &Service, slot: Slot, is_project: bool) -> bool {

@@ -72,9 +72,14 @@ impl Pins<'_> {
     /// Returns the node that this label of the service names, if it satisfies the service's constraints.
     pub(in crate::plan) fn labelled_node(&self, service: &Service, key: &str) -> Option<NodeId> {
         let name = service.spec.labels.get(key)?;
-        let mut nodes = self.state.nodes().map(|node| node.id);
-        let node = nodes.find(|node| node_name(self.state, *node) == *name)?;
-        self.suits(service, node).then_some(node)
+        // `node_name` examines all nodes, so it only confirms the one candidate.
+        let id = name.parse::<NodeId>().ok();
+        let node = self.state.nodes().find(|node| {
+            let description = node.description.as_ref();
+            Some(node.id) == id
+                || description.is_some_and(|known| known.hostname.as_str() == name.as_str())
+        })?;
+        (node_name(self.state, node.id) == *name && self.suits(service, node.id)).then_some(node.id)
     }
 
     /// Returns whether the node satisfies the service's constraints.

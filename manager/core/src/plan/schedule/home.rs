@@ -85,6 +85,13 @@ struct HomeScore {
     node: NodeScore,
 }
 
+/// A home that a placement has derived. Further tasks follow it without another pass over the slots of their stack.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KnownHome {
+    node: NodeId,
+    has_data: bool,
+}
+
 impl HomeSlot<'_> {
     fn has_paths_on(&self, node: NodeId) -> bool {
         let nodes = self.nodes_with_paths.as_ref();
@@ -259,14 +266,21 @@ impl<'a> Placer<'a> {
                 .place_off_full_home(pins, stack, service, template, slot, start)
                 .map(Ok);
         }
-        let application = self.application(stack);
-        let slots = self.home_slots(pins, &application);
         let candidates = pins.candidates(service, template, slot);
         let has_paths = |node: &NodeId| {
             candidates
                 .as_ref()
                 .is_none_or(|candidates| candidates.nodes.contains(node))
         };
+        if let Some(node) = self.known_home(stack, service, template, slot)
+            && has_paths(&node)
+            && let Ok(node) = self.decide_among(service, template, slot, Some((node, false)), start)
+        {
+            return Some(Ok(node));
+        }
+        self.homes.remove(stack.name.as_str());
+        let application = self.application(stack);
+        let slots = self.home_slots(pins, &application);
         for node in self.preferred_nodes(pins, stack, &slots, service, slot) {
             if !has_paths(&node) || self.lacks_image(service, template, slot, node) {
                 continue;
@@ -274,6 +288,11 @@ impl<'a> Placer<'a> {
             let template = self.leaving_room(&slots, service, template, node);
             let placed = self.decide_among(service, &template, slot, Some((node, false)), start);
             let Err(waiting) = &placed else {
+                if established_home(&slots) == Some(node) {
+                    let has_data = data_home(&slots).is_some();
+                    self.homes
+                        .insert(stack.name.as_str(), KnownHome { node, has_data });
+                }
                 return Some(placed);
             };
             // These obstacles pass, and another node would separate the task from the others.
@@ -302,6 +321,47 @@ impl<'a> Placer<'a> {
         None
     }
 
+    /// Returns the known home, if the other slots cannot make another node better for this one.
+    fn known_home(
+        &self,
+        stack: &Stack,
+        service: &Service,
+        template: &Template,
+        slot: Slot,
+    ) -> Option<NodeId> {
+        let home = *self.homes.get(stack.name.as_str())?;
+        let reserved = template.spec.resources.reservations;
+        let has_to_leave_room = !homes::has_volumes(&service.spec)
+            && (reserved.nano_cpus > 0 || reserved.memory_bytes > 0);
+        let pins_first_volume =
+            !home.has_data && crate::volumes::pins_volumes(&service.template, &service.spec);
+        let moves_elsewhere = stack
+            .latest_move
+            .as_ref()
+            .is_some_and(|latest| latest.step.is_active() && latest.to != home.node);
+        let may_stay_elsewhere = self
+            .last_node(stack, service, slot)
+            .is_some_and(|node| node != home.node && self.keeps_tasks(node));
+        let needs_other_slots =
+            has_to_leave_room || pins_first_volume || moves_elsewhere || may_stay_elsewhere;
+        if needs_other_slots || self.lacks_image(service, template, slot, home.node) {
+            return None;
+        }
+        Some(home.node)
+    }
+
+    /// Returns the node of the slot's last task. It does not count for a job, or during a deployment.
+    fn last_node(&self, stack: &Stack, service: &Service, slot: Slot) -> Option<NodeId> {
+        if stack.is_active() || service.spec.mode.is_job() {
+            return None;
+        }
+        self.state
+            .tasks_of_slot(service.id, slot)
+            .filter(|task| task.desired <= DesiredState::Running && task.node_id.is_some())
+            .max_by_key(|task| (task.created_at, task.id))
+            .and_then(|task| task.node_id)
+    }
+
     /// Returns the nodes that a slot of the home tries first, in order.
     fn preferred_nodes(
         &self,
@@ -321,17 +381,10 @@ impl<'a> Placer<'a> {
                 nodes.push(latest_move.to);
             }
         }
-        if !stack.is_active() && !service.spec.mode.is_job() {
-            let last_node = self
-                .state
-                .tasks_of_slot(service.id, slot)
-                .filter(|task| task.desired <= DesiredState::Running && task.node_id.is_some())
-                .max_by_key(|task| (task.created_at, task.id))
-                .and_then(|task| task.node_id);
-            nodes.extend(
-                last_node.filter(|node| slots.iter().any(|other| other.task_node == Some(*node))),
-            );
-        }
+        let last_node = self.last_node(stack, service, slot);
+        nodes.extend(
+            last_node.filter(|node| slots.iter().any(|other| other.task_node == Some(*node))),
+        );
         let home = established_home(slots).or_else(|| self.former_home(stack, slots));
         let compose_node = pins.labelled_node(service, FIRST_NODE_LABEL);
         nodes.extend(compose_node.filter(|node| home.is_none_or(|home| home == *node)));
@@ -376,6 +429,7 @@ impl<'a> Placer<'a> {
             || service.spec.mode.is_global()
             || crate::volumes::pins_volumes(template, &service.spec)
             || pins.candidates(service, template, slot).is_some()
+            || !homes::may_be_of_project(&service.spec)
             || !homes::is_project(stack)
         {
             return None;
