@@ -62,6 +62,7 @@ pub fn view(state: &State, node: NodeId, down: &BTreeSet<NodeId>) -> ProjectView
 }
 
 /// Two projects can choose the same `container_name`. The later one must not get the commands for the earlier one.
+/// A name of Compose's pattern stays with its own service, or an older project could take it with an update.
 fn leave_names_to_oldest_services(state: &State, view: &mut ProjectView) {
     let mut claims = Vec::new();
     for (task, container) in &mut view.containers {
@@ -69,10 +70,13 @@ fn leave_names_to_oldest_services(state: &State, view: &mut ProjectView) {
             .task(*task)
             .and_then(|task| state.service(task.service_id));
         if let Some(service) = service.filter(|_| container.has_name) {
-            claims.push(((service.created_at, service.id), container));
+            let identity = &container.identity;
+            let prefix = format!("{}-{}-", identity.project, identity.service);
+            let is_chosen = !identity.name.starts_with(&prefix);
+            claims.push(((is_chosen, service.created_at, service.id), container));
         }
     }
-    claims.sort_by_key(|(age, _)| *age);
+    claims.sort_by_key(|(rank, _)| *rank);
     let mut taken = BTreeSet::new();
     for (_, container) in claims {
         container.has_name = taken.insert(container.identity.name.clone());
@@ -440,6 +444,24 @@ mod tests {
         }
         let view = view(&state, node.id, &BTreeSet::new());
         assert_eq!(view.named("db").map(|(id, _)| id.bits()), Some(2));
+    }
+
+    #[test]
+    fn a_container_name_does_not_take_the_default_name_of_another_project() {
+        let node = fixture::node(1);
+        let older = project_service(Some("blog-web-1"));
+        let mut newer = project_service(None);
+        newer.id = fixture::service(2).id;
+        newer.spec.name = "blog_web".to_owned();
+        let labels = &mut newer.spec.labels;
+        labels.insert(STACK_LABEL.to_owned(), "blog".to_owned());
+        let tasks = [task(1, &older, 1, &node), task(2, &newer, 1, &node)];
+        let (mut state, _) = fixture::cluster([node.clone()], tasks);
+        for service in [older, newer] {
+            state.services.insert(service.id, service.into());
+        }
+        let view = view(&state, node.id, &BTreeSet::new());
+        assert_eq!(view.named("blog-web-1").map(|(id, _)| id.bits()), Some(2));
     }
 
     #[test]
