@@ -518,20 +518,22 @@ step_routes() {
 
 # With Docker Engine, the unit hides /tmp from the daemon and makes the project's directory read-only for it.
 step_project() {
-    local host shell files='/data/a /app.ini /unnamed/a'
+    local host directory shell files='/data/a /app.ini /unnamed/a'
     for host in 1 2; do
-        # Only a directory of the manager can be data in place.
+        # Only a path of the manager can be data in place. Nothing stays in /run, so host2 gets its file in a volume.
+        directory=/root/site1
+        [ $host = 1 ] || directory=/run/site2
         printf '%s\n' 'services:' '  web:' '    image: box:1' '    restart: always' "    ports: ['127.0.0.1:820$host:80']" \
             "    deploy: {placement: {constraints: [node.hostname==host$host]}, update_config: {monitor: 1s}}" \
             "    volumes: ['./conf:/conf:ro', './app.ini:/app.ini', /unnamed, '$([ $host = 2 ] || echo ./data:)/data']" \
             '    tmpfs: [/memory]' '    mem_limit: 32m' \
             '  side: {image: "box:1", init: true, command: sleep 9999, network_mode: "service:web"}' >"$scratch/compose.yml"
-        on 1 "mkdir -p site$host/conf; echo 1 | tee site$host/{conf/a,app.ini}" >/dev/null
-        send 1 "$scratch/compose.yml" "site$host/compose.yml"
+        on 1 "mkdir -p $directory/conf; echo 1 | tee $directory/{conf/a,app.ini}" >/dev/null
+        vm ssh 1 "cat >$directory/compose.yml" <"$scratch/compose.yml"
         shell="muster exec site${host}_web sh -c"
-        run 1 "cd site$host && muster up"
+        run 1 "cd $directory && muster up"
         run 1 "echo kept >kept && for file in $files; do muster cp kept site${host}_web:\$file || exit; done"
-        run 1 "cd site$host && muster down && echo 2 >conf/a && muster up"
+        run 1 "cd $directory && muster down && echo 2 >conf/a && muster up"
         expect "host$host has the new files and the old data" '2 kept kept kept' "$(on 1 "$shell 'cat /conf/a $files'" | xargs)"
         expect "cp reads a file" kept "$(on 1 "muster cp site${host}_web:/data/a copy$host >&2 && cat copy$host")"
         run 1 "truncate -s 16M half && muster cp half site${host}_web:/memory/a"
@@ -540,9 +542,9 @@ step_project() {
             'curl -s --retry 30 --retry-delay 1 --retry-connrefused http://127.0.0.1:9000/; kill $!')"
         await "the port is open on the loopback" on 2 curl -fs "http://127.0.0.1:820$host/"
         rejected 2 'connect' curl -sS "http://10.0.0.1:820$host/"
-        run 1 "cd site$host && muster down"
+        run 1 "cd $directory && muster down"
     done
-    expect "the data stayed in the project's directory" kept "$(on 1 cat site1/data/a)"
+    expect "the data stayed in the project's directory" 'kept kept' "$(on 1 cat site1/data/a site1/app.ini | xargs)"
 }
 
 # sql STATEMENT
