@@ -201,6 +201,17 @@ impl Simulation {
         }
     }
 
+    /// Lets the tasks of services that are already removed stop. Such a task would otherwise block its volumes for the
+    /// whole simulation, because no command makes its service dirty.
+    pub(crate) fn stop_removed_services(&mut self) {
+        let removed: DirtySet = self
+            .state
+            .service_ids()
+            .filter(|id| self.state.service(*id).is_none())
+            .collect();
+        self.run_agents(&removed);
+    }
+
     /// Lets the leases of the nodes expire, and settles. Takes its work from `budget`, and returns `None` if that does
     /// not suffice.
     pub(crate) fn lose(mut self, nodes: &BTreeSet<NodeId>, budget: &mut usize) -> Option<State> {

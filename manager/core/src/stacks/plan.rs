@@ -499,6 +499,7 @@ fn simulate(view: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulation
         &mut simulation,
         Command::Stack(StackCommand::Begin(Box::new(begin.clone()))),
     )?;
+    simulation.stop_removed_services();
     let begun = ClusterView {
         state: simulation.state(),
         ..view

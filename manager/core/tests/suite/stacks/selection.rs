@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::stacks::{Conflict, release::selection::DeploySelection};
-use muster_types::stack::RevisionStatus;
+use muster_core::{
+    command::Command,
+    stacks::{Conflict, release::selection::DeploySelection},
+};
+use muster_types::{preview::TaskEffect, stack::RevisionStatus};
 
 use super::harness::{StackFile, StackWorld};
 
@@ -93,4 +96,16 @@ fn a_service_that_is_never_recreated_keeps_its_tasks_and_can_be_scaled() {
     file.selection.never_recreated = names("web");
     assert_eq!(world.deploy(&file), RevisionStatus::Deployed);
     assert_eq!(world.started, ["web.2 web-1 1"]);
+}
+
+#[test]
+fn a_plan_does_not_wait_for_the_task_of_a_removed_writer() {
+    let mut world = StackWorld::new();
+    let file = StackFile::new(&["db pinned=data"]);
+    world.deploy(&file);
+    let id = world.service("db").id;
+    world.world.commit(Command::RemoveService { id });
+    let plan = world.plan(&file).expect("a plan");
+    let effects: Vec<_> = plan.tasks.tasks.iter().map(|task| &task.effect).collect();
+    assert_eq!(effects, [&TaskEffect::Start]);
 }
