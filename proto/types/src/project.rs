@@ -41,7 +41,7 @@ const REPLACES_MOUNT_LABEL: &str = "muster.replaces_mount";
 pub const VOLUMES_FROM_LABEL: &str = "muster.volumes_from";
 
 /// Label of a service with its external volumes whose names have the stack's prefix, separated by commas. Nothing else
-/// distinguishes them from the project's own volumes.
+/// distinguishes them from the project's own volumes. An empty value says that it has none, and no label says nothing.
 pub const EXTERNAL_VOLUMES_LABEL: &str = "muster.external_volumes";
 
 /// An entry of [`VOLUMES_FROM_LABEL`].

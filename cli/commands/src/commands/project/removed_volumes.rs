@@ -2,8 +2,8 @@
 //!
 //! They are those that Compose would remove: the named volumes that the files define, and the volumes without a name.
 //! A volume that stands for a directory of the project is a bind mount to Compose, so it stays. External volumes have
-//! the stack's label too. So without the files, a named volume goes only if it has the stack's prefix, and a service
-//! that mounts it does not list it as external.
+//! the stack's label too. So without the files, a named volume goes only if it has the stack's prefix, and each service
+//! that mounts it has a list of external volumes without it.
 
 use muster_compose::Stack;
 use muster_proto::v1;
@@ -14,35 +14,51 @@ use muster_types::{
     stack::owner,
 };
 
-/// Gives [`EXTERNAL_VOLUMES_LABEL`] to the services that need it.
-pub(super) fn mark_external_volumes(stack: &mut Stack) {
+use super::ClusterView;
+
+/// Gives [`EXTERNAL_VOLUMES_LABEL`] to the services that mount a volume with the stack's prefix.
+pub(super) fn mark_external_volumes(stack: &mut Stack, cluster: &ClusterView) {
     let prefix = format!("{}_", stack.name);
     for service in stack.services.values_mut() {
-        let mounts = &service.spec.task.container.mounts;
+        let mounted = volumes_with_prefix(&service.spec, &prefix);
+        if mounted.is_empty() {
+            continue;
+        }
         let names: Vec<&str> = stack
             .volumes
             .values()
             .filter(|volume| volume.is_external)
             .map(|volume| volume.name.as_str())
-            .filter(|name| name.starts_with(&prefix))
-            .filter(|name| {
-                let mut sources = mounts.iter().filter_map(Mount::data_source);
-                sources.any(|source| source == *name)
-            })
+            .filter(|name| mounted.contains(name))
             .collect();
-        if !names.is_empty() {
-            let labels = &mut service.spec.labels;
-            labels.insert(EXTERNAL_VOLUMES_LABEL.to_owned(), names.join(","));
+        // An empty label would change a service that version 0.3 has deployed, and so run its jobs again.
+        let is_unmarked = cluster.service(&service.spec.name).is_some_and(|deployed| {
+            !deployed.labels.contains_key(EXTERNAL_VOLUMES_LABEL)
+                && !volumes_with_prefix(deployed, &prefix).is_empty()
+        });
+        if names.is_empty() && is_unmarked {
+            continue;
         }
+        let labels = &mut service.spec.labels;
+        labels.insert(EXTERNAL_VOLUMES_LABEL.to_owned(), names.join(","));
     }
 }
 
-/// Returns whether the service shows that the volume is not external. Only `muster up` marks external volumes.
+fn volumes_with_prefix<'a>(spec: &'a ServiceSpec, prefix: &str) -> Vec<&'a str> {
+    let mounts = spec.task.container.mounts.iter();
+    mounts
+        .filter_map(Mount::data_source)
+        .filter(|name| name.starts_with(prefix))
+        .collect()
+}
+
+/// Returns whether the service shows that the volume is not external. A service without the label shows nothing.
 fn mounts_as_own(spec: &ServiceSpec, volume: &str) -> bool {
-    let external = spec.labels.get(EXTERNAL_VOLUMES_LABEL);
-    let mut external_names = external.into_iter().flat_map(|list| list.split(','));
+    let Some(external) = spec.labels.get(EXTERNAL_VOLUMES_LABEL) else {
+        return false;
+    };
     spec.is_of_project()
-        && !external_names.any(|name| match name.split_once("{{") {
+        && !external.split(',').any(|name| match name.split_once("{{") {
             Some((start, _)) => volume.starts_with(start),
             None => volume == name,
         })
@@ -200,5 +216,18 @@ mod tests {
             removal.is_whole_project = false;
             assert_eq!(removed(&removal), ["shop_db", "shop_db.1.store"]);
         }
+    }
+
+    #[test]
+    fn without_the_files_the_named_volumes_of_version_0_3_stay() {
+        let mut db = ServiceSpec::new("shop_db", "app:1");
+        db.task.has_compose_semantics = true;
+        let removal = ServiceRemoval {
+            stack: "shop",
+            declared: None,
+            services: vec![&db],
+            is_whole_project: true,
+        };
+        assert_eq!(removed(&removal), ["shop_db.1.store"]);
     }
 }

@@ -199,7 +199,7 @@ pub(super) async fn deploy(
         }
     }
     super::first_nodes::record(&mut stack, &cluster);
-    removed_volumes::mark_external_volumes(&mut stack);
+    removed_volumes::mark_external_volumes(&mut stack, &cluster);
     let part = choices.finish(&project, &mut stack, &cluster);
     let wait_seconds = args.wait_timeout.filter(|seconds| *seconds > 0);
     let mut deployment = StackDeployment {
