@@ -5,7 +5,10 @@
 
 use muster_compose::{Stack, stack::StackNetwork};
 use muster_proto::v1::{ComposeProject, compose_project::NetworkMember};
-use muster_types::{network::NetworkSpec, service::STACK_LABEL, show::shell_word};
+use muster_types::{
+    network::{NetworkSpec, Subnet},
+    show::shell_word,
+};
 
 use super::ClusterView;
 use crate::{
@@ -84,10 +87,15 @@ pub(super) fn check(
             if is_missing {
                 review.takeover.missing_networks.push(name.to_owned());
             }
-            let creation = creation_command(&stack.name, network);
+            let creation = creation_command(network);
             if !cut_off.is_empty() {
                 let preparation = match in_cluster {
                     Some(spec) if spec.attachable => String::new(),
+                    None if has_subnet_among(network, &in_docker.subnets) => {
+                        "give the network another subnet in the file, because Docker's keeps this one, create it as \
+                         `muster up` then prints, and "
+                            .to_owned()
+                    }
                     Some(_) => format!(
                         "remove the cluster's network, which is not attachable, with `muster network rm {name}`, run \
                          `{creation}`, and then "
@@ -119,16 +127,46 @@ fn gets_new_service(stack: &Stack, cluster: &ClusterView, network: &str) -> bool
     })
 }
 
-/// Returns the command that creates the network so that containers of Docker Engine can join it.
-fn creation_command(stack: &str, network: &StackNetwork) -> String {
-    let mut flags = "--attachable".to_owned();
+/// Returns whether the files give the network a subnet that overlaps one of these.
+fn has_subnet_among(network: &StackNetwork, subnets: &[String]) -> bool {
+    let StackNetwork::Own(spec) = network else {
+        return false;
+    };
+    let Some(wanted) = spec.subnet else {
+        return false;
+    };
+    subnets
+        .iter()
+        .filter_map(|subnet| subnet.parse::<Subnet>().ok())
+        .any(|subnet| subnet.overlaps(wanted))
+}
+
+/// Returns the command that creates the network so that containers of Docker Engine can join it. It has the settings of
+/// the files, because a deployment cannot change a network.
+fn creation_command(network: &StackNetwork) -> String {
+    let mut flags = vec!["--attachable".to_owned()];
     if let StackNetwork::Own(spec) = network {
         if spec.internal {
-            flags.push_str(" --internal");
+            flags.push("--internal".to_owned());
         }
-        flags = format!("{flags} --label {STACK_LABEL}={stack}");
+        flags.extend(spec.subnet.map(|subnet| format!("--subnet {subnet}")));
+        flags.extend(spec.gateway.map(|gateway| format!("--gateway {gateway}")));
+        flags.extend(spec.ip_range.map(|range| format!("--ip-range {range}")));
+        flags.extend(spec.mtu.map(|mtu| format!("--opt mtu={mtu}")));
+        if !spec.encrypted {
+            flags.push("--opt encrypted=false".to_owned());
+        }
+        for (key, value) in &spec.labels {
+            let key = shell_word(&one_line(key));
+            let value = shell_word(&one_line(value));
+            flags.push(format!("--label {key}={value}"));
+        }
     }
-    format!("muster network create {flags} {}", name_of(network))
+    format!(
+        "muster network create {} {}",
+        flags.join(" "),
+        name_of(network)
+    )
 }
 
 /// `preparation` has the steps that make the cluster's network attachable, and ends where the next step begins.
@@ -180,4 +218,24 @@ fn connection_command(network: &str, member: &NetworkMember) -> String {
     // Other containers know it by the name of its service.
     let alias = shell_word(&one_line(&member.service));
     format!("`muster network connect --alias {alias} {network} {name}`")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_printed_network_has_the_settings_of_the_files() {
+        let mut spec = NetworkSpec::new("edge");
+        spec.subnet = "172.30.0.0/24".parse().ok();
+        spec.mtu = Some(1400);
+        spec.labels.insert("team".to_owned(), "a b".to_owned());
+        let network = StackNetwork::Own(Box::new(spec));
+        assert_eq!(
+            creation_command(&network),
+            "muster network create --attachable --subnet 172.30.0.0/24 --opt mtu=1400 --label team='a b' edge"
+        );
+        assert!(has_subnet_among(&network, &["172.30.0.0/16".to_owned()]));
+        assert!(!has_subnet_among(&network, &["172.18.0.0/16".to_owned()]));
+    }
 }
