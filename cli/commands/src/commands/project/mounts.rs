@@ -24,6 +24,7 @@ use muster_types::{
     mount::{BindOptions, Mount, MountSource, VolumeOptions, VolumePart},
     project::{FILES_LABEL, SOURCE_LABEL, source_label},
     service::ServiceSpec,
+    show::shell_word,
     volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE, scope_label},
 };
 
@@ -207,8 +208,9 @@ impl MountPlacer<'_> {
             }
             VolumeContent::File => "put it on a node, and write its absolute path".to_owned(),
             VolumeContent::Directory | VolumeContent::Data => format!(
-                "copy its data once with `tar -c -C {source} . | muster volume import --node NODE {name}`, or move it \
-                 away to start empty"
+                "copy its data once with `tar -c -C {} . | muster volume import --node NODE {name}` and repeat this \
+                 command, or move it away to start empty",
+                shell_word(&root.to_string_lossy())
             ),
         };
         let parts = tree.and_then(|tree| self.archives.add(&source, &tree, mount.at));

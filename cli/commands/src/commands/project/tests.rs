@@ -460,10 +460,36 @@ fn what_cannot_travel_is_refused_with_the_next_step() {
     );
     expect![[r#"
         ./large does not fit into the 16MiB and 20000 files that travel with one stack; build it into the image, or put it on a node and write its absolute path
-        ./data does not fit into the 16MiB and 20000 files that travel with one stack; copy its data once with `tar -c -C ./data . | muster volume import --node NODE shop_project.data`, or move it away to start empty
+        ./data does not fit into the 16MiB and 20000 files that travel with one stack; copy its data once with `tar -c -C /HERE/data . | muster volume import --node NODE shop_project.data` and repeat this command, or move it away to start empty
         there is no ./site.conf; create that file or directory
     "#]].assert_eq(&said);
     assert!(!Path::new(&checkout.dir().join("site.conf")).exists());
+}
+
+#[test]
+fn a_directory_that_is_too_large_is_deployed_after_its_import() {
+    let checkout = Checkout::with("+web/large web/auth.php");
+    let services = [
+        "php: ./web:/web",
+        "mail: ./web:/web:ro ./web/auth.php:/auth.php",
+    ];
+    let mut cluster = ClusterView::default();
+    let said = checkout.up(&services, &mut cluster);
+    assert!(said.contains("--node NODE shop_project.web`"), "{said}");
+    cluster.project.volumes.push(PinnedVolume {
+        name: "shop_project.web".to_owned(),
+        node_name: "host1".to_owned(),
+        ..PinnedVolume::default()
+    });
+    let said = checkout.up(&services, &mut cluster);
+    for line in [
+        "php /web <- shop_project.web",
+        "mail /web <- shop_project.web ro",
+        "mail /auth.php <- shop_project.web Below",
+        "`muster cp` copies them",
+    ] {
+        assert!(said.contains(line), "{line}: {said}");
+    }
 }
 
 #[test]
