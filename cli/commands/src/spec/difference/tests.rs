@@ -4,6 +4,8 @@ use expect_test::expect;
 use muster_compose::Findings;
 use muster_types::{
     file::{FileKind, FileLayout, FileMount},
+    home::{FIRST_NODE_LABEL, first_node_label},
+    project::EXTERNAL_VOLUMES_LABEL,
     service::ServiceSpec,
 };
 
@@ -132,4 +134,17 @@ fn values_that_often_hold_passwords_are_not_shown() {
     let lines = services(&spec(""), &after);
     assert!(lines.contains(&"environment.PASSWORD: added".to_owned()));
     assert!(lines.contains(&"volumes[/nfs].driver_opts.o: added".to_owned()));
+}
+
+#[test]
+fn the_records_of_up_are_no_settings() {
+    let mut after = spec("");
+    for label in [
+        FIRST_NODE_LABEL,
+        &first_node_label("/srv/shop/data"),
+        EXTERNAL_VOLUMES_LABEL,
+    ] {
+        after.labels.insert(label.to_owned(), "host1".to_owned());
+    }
+    assert_eq!(differences(&spec(""), &after), []);
 }
