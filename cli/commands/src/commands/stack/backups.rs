@@ -8,7 +8,7 @@ use muster_proto::v1;
 use muster_types::{show, time::Timestamp};
 
 use crate::{
-    commands::volume::{operation::OperationFlags, progress},
+    commands::volume::operation::{OperationFlags, back_up_together},
     context::Context,
     error::Error,
     format::list::{Column, List, ListFlags},
@@ -78,13 +78,7 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
         names: Vec::new(),
         settings: Some(settings),
     };
-    let response = daemon
-        .volumes()
-        .back_up_volumes(request)
-        .await?
-        .into_inner();
-    context.out.warn(&response.warnings);
-    progress::follow_all(&daemon, response.operations, args.flags.wait, context).await
+    back_up_together(request, args.flags.wait, &daemon, context).await
 }
 
 pub async fn list(args: ListArgs, context: &mut Context<'_>) -> Result<(), Error> {

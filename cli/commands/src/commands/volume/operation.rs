@@ -225,13 +225,23 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
         names: args.names,
         settings: Some(settings),
     };
+    back_up_together(request, args.flags.wait, &daemon, context).await
+}
+
+/// Begins the backups of one request, and follows them.
+pub(crate) async fn back_up_together(
+    request: v1::BackUpVolumesRequest,
+    wait: WaitFlags,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let response = daemon
         .volumes()
         .back_up_volumes(request)
         .await?
         .into_inner();
     context.out.warn(&response.warnings);
-    progress::follow_all(&daemon, response.operations, args.flags.wait, context).await
+    progress::follow_all(daemon, response.operations, wait, context).await
 }
 
 pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(), Error> {
