@@ -544,7 +544,7 @@ fn file_identity(path: &Path) -> Option<(u64, u64)> {
 }
 
 /// Returns whether the managers would pin a writable bind mount of this path. They pin no path of the host's system,
-/// such as `/etc`.
+/// such as `/run`.
 pub(super) fn can_be_pinned(path: &Path) -> bool {
     let mount = Mount {
         source: MountSource::bind(path.to_string_lossy()),
