@@ -87,6 +87,7 @@ pub(super) fn read(
         if let Some(text) = node
             .as_text()
             .filter(|text| !text.starts_with(parse::NO_NEW_PRIVILEGES))
+            .filter(|text| !is_default_label(text))
         {
             check(
                 "security_opt",
@@ -122,6 +123,11 @@ pub(super) fn read(
     }
     all.resources.retain(|_, count| *count > 0);
     all
+}
+
+/// Returns whether the option names the SELinux type that a container has anyway. It grants and restricts nothing.
+fn is_default_label(option: &str) -> bool {
+    ["label=type:container_t", "label:type:container_t"].contains(&option)
 }
 
 /// Reads an entry of `gpus` or of `reservations.devices`.

@@ -277,3 +277,10 @@ fn a_key_whose_loss_changes_the_service_has_its_meaning_or_is_an_error() {
     }
     spec("cpu_shares: 512, external_links: [old_db], device_cgroup_rules: ['c 189:* rmw']");
 }
+
+#[test]
+fn the_default_selinux_type_is_no_privilege() {
+    let privileges = |keys| spec(keys).task.container.options.privileges;
+    assert!(privileges("security_opt: ['label=type:container_t']").is_empty());
+    assert!(!privileges("security_opt: ['label=type:spc_t']").is_empty());
+}

@@ -94,3 +94,24 @@ fn a_takeover_stays_on_the_node_of_compose_with_any_data_or_none() {
         in_checkout(&laptop, volumes, &script);
     }
 }
+
+const NESTED: &str = "
+services:
+  web: {<<: *app, volumes: ['./web:/web', './absent:/absent:ro'], environment: [UNSET]}
+  acme: {<<: *app, depends_on: [web], volumes: ['./web/acme/keys:/keys']}
+";
+
+#[muster_lab::test(full(embedded), release(docker), lease = 15)]
+fn a_missing_directory_within_other_data_is_created() {
+    require!(busybox::present());
+    let laptop = super::laptop(&engine::real());
+    laptop.write("shop/compose.yml", &format!("{QUICK}{NESTED}"));
+    let said = laptop.ok("cd shop; mkdir web; echo page >web/index; admin up 2>&1");
+    assert!(said.contains("these are missing here"), "{said}");
+    laptop.ok("admin exec shop_acme touch /keys/new; test -e shop/web/acme/keys/new");
+    let said = laptop.ok("cd shop; admin up 2>&1");
+    assert!(
+        !said.contains("note:") && !said.contains("warning:"),
+        "{said}"
+    );
+}

@@ -45,7 +45,9 @@ const NOT_SENT_REMARK: &str =
 pub(super) struct PlacedMounts {
     /// Notes for the plan, which say what has become of each source.
     pub(super) notes: Vec<String>,
-    /// Directories that are the homes of data on this machine, and do not exist yet.
+    /// The note about read-only sources that this machine lacks. It is old news if the deployment changes nothing.
+    pub(super) missing_note: Option<String>,
+    /// Directories for data that stays on this machine, which do not exist yet.
     pub(super) missing_directories: Vec<PathBuf>,
 }
 
@@ -116,6 +118,20 @@ fn report_error(stack: &Stack, path: &Path, message: &str, findings: &mut Findin
     if let Some(mount) = mounts.find(|mount| mount.path.starts_with(path)) {
         findings.error(mount.at, &volumes_key(mount), one_line(message));
     }
+}
+
+fn missing_note(sent_sources: &BTreeMap<&str, &Path>) -> Option<String> {
+    let missing = sent_sources.iter().filter(|(_, path)| !path.exists());
+    note_on(
+        "these are missing here, so they stay as deployed or start empty",
+        missing.map(|(source, _)| *source),
+    )
+}
+
+/// Returns a note that lists the sources, if there are any.
+fn note_on<'a>(introduction: &str, sources: impl Iterator<Item = &'a str>) -> Option<String> {
+    let sources: Vec<String> = sources.map(one_line).collect();
+    (!sources.is_empty()).then(|| format!("{introduction}: {}", listed(&sources, NAMES_MAX)))
 }
 
 /// Returns the key in the Compose file under which the mount is written.
@@ -477,7 +493,8 @@ impl MountPlacer<'_> {
     /// Returns the notes for the plan, and the directories to create. `used_roots` has the roots of everything that the
     /// stack's services mount. A source gets its note once, from the deployment that begins to use it.
     fn describe(&self, used_roots: &BTreeSet<PathBuf>) -> PlacedMounts {
-        let mut notes = self.read_only_notes();
+        let sent_sources = self.sent_sources();
+        let mut notes: Vec<String> = self.travel_note(&sent_sources).into_iter().collect();
         let mut missing_directories = Vec::new();
         let mut writable_files = Vec::new();
         let used_homes = self
@@ -488,10 +505,12 @@ impl MountPlacer<'_> {
             let local = LocalState::of(root);
             if let Home::InPlace(node_path) = home
                 && node_path == root
-                && local == LocalState::Missing
                 && self.finder.cluster.is_on_node_of(root)
             {
-                missing_directories.push(root.clone());
+                if local == LocalState::Missing {
+                    missing_directories.push(root.clone());
+                }
+                missing_directories.extend(self.missing_directories_below(root));
             }
             if self.finder.is_deployed(source) {
                 continue;
@@ -535,42 +554,46 @@ impl MountPlacer<'_> {
         }
         PlacedMounts {
             notes: notes.iter().map(|note| one_line(note)).collect(),
+            missing_note: missing_note(&sent_sources),
             missing_directories,
         }
     }
 
-    /// Returns the notes about the read-only sources that are sent as archives.
-    fn read_only_notes(&self) -> Vec<String> {
-        let mounts = &self.finder.stack.project_mounts;
-        let sent_sources: BTreeSet<String> = mounts
-            .iter()
+    /// Returns the new writable sources that share the home at `root`, and do not exist. A node takes a missing path
+    /// within pinned data for lost data, so it creates none.
+    fn missing_directories_below(&self, root: &Path) -> Vec<PathBuf> {
+        let stack = self.finder.stack;
+        let is_missing = |mount: &&ProjectMount| {
+            !mount.read_only
+                && mount.path != root
+                && stack.services.contains_key(&mount.service)
+                && nearest(&self.homes, &mount.path).is_some_and(|(home, _)| home == root)
+                && LocalState::of(&mount.path) == LocalState::Missing
+                && !self.finder.cluster.is_pinned(&mount.path.to_string_lossy())
+                && self.check_exists(mount).is_ok()
+        };
+        let mounts = stack.project_mounts.iter().filter(is_missing);
+        mounts.map(|mount| mount.path.clone()).collect()
+    }
+
+    /// Returns the read-only sources that are sent as archives, with their paths on this machine.
+    fn sent_sources(&self) -> BTreeMap<&str, &Path> {
+        let mounts = self.finder.stack.project_mounts.iter();
+        mounts
             .filter(|mount| {
                 self.archive_parts.contains_key(&mount.path)
                     && !self.homes.contains_key(&mount.path)
             })
-            .map(|mount| mount.source.clone())
-            .collect();
-        let missing_sources: BTreeSet<String> = mounts
-            .iter()
-            .filter(|mount| sent_sources.contains(&mount.source) && !mount.path.exists())
-            .map(|mount| mount.source.clone())
-            .collect();
-        let mut new_sources = sent_sources;
-        new_sources.retain(|source| self.deployed_parts(source, FileLayout::Tree).is_none());
-        let mut notes = Vec::new();
-        for (introduction, sources) in [
-            ("read-only files travel with the stack", new_sources),
-            (
-                "these are missing here, so they stay as deployed or start empty",
-                missing_sources,
-            ),
-        ] {
-            if !sources.is_empty() {
-                let sources: Vec<String> = sources.into_iter().collect();
-                notes.push(format!("{introduction}: {}", listed(&sources, NAMES_MAX)));
-            }
-        }
-        notes
+            .map(|mount| (mount.source.as_str(), mount.path.as_path()))
+            .collect()
+    }
+
+    fn travel_note(&self, sent_sources: &BTreeMap<&str, &Path>) -> Option<String> {
+        let new_sources = sent_sources
+            .keys()
+            .copied()
+            .filter(|source| self.deployed_parts(source, FileLayout::Tree).is_none());
+        note_on("read-only files travel with the stack", new_sources)
     }
 
     /// Says where the volume of a directory is, and which files it receives. The result continues a sentence after

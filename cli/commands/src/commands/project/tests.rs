@@ -89,6 +89,7 @@ impl Checkout {
         let mut lines: Vec<_> = obstacles.into_iter().chain(warnings).chain(said).collect();
         if !findings.has_errors() {
             lines.extend(describe(&stack).into_iter().chain(placed.notes));
+            lines.extend(placed.missing_note);
             deploy(&stack, cluster);
         }
         lines

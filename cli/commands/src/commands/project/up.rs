@@ -191,7 +191,10 @@ pub(super) async fn deploy(
         takeover::check_mounts(&stack, &cluster, &mut findings);
     }
     muster_compose::volumes::warn(&stack, &mut findings);
-    let advice = review.add_findings(&findings, &findings_of_text, context.out);
+    let mut advice = review.add_findings(&findings, &findings_of_text, context.out);
+    if !args.quiet {
+        advice.extend(placed.missing_note.map(|note| format!("note: {note}")));
+    }
     if !args.dry_run && !review.has_obstacles() {
         for directory in &placed.missing_directories {
             // The directory shows the managers which node this is. If this user may not create it, the engine does.

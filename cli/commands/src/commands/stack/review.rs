@@ -65,7 +65,10 @@ impl Review {
         self.has_file_errors |= findings.has_errors();
         let (advice, others): (Vec<_>, Vec<_>) = findings.list().into_iter().partition(|finding| {
             finding.level != Severity::Error
-                && finding.kind == FindingKind::Other
+                && matches!(
+                    finding.kind,
+                    FindingKind::Other | FindingKind::UnsetEnvironment(_)
+                )
                 && of_text.contains(finding)
         });
         for finding in finding::summarized(others) {
