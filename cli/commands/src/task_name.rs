@@ -35,8 +35,14 @@ pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<TaskView>
         service_id,
         node_id: String::new(),
     };
+    let mut stopped_name = None;
     let (tasks, service) = match daemon.service(name).await {
-        Ok(service) => (daemon.tasks(of_service(service.id)).await?, true),
+        Ok(service) => {
+            if service.spec.is_stopped() {
+                stopped_name = Some(service.spec.name.clone());
+            }
+            (daemon.tasks(of_service(service.id)).await?, true)
+        }
         Err(error) if error.code() == Some(Code::NotFound) => {
             let tasks = daemon.tasks(of_service(String::new())).await?;
             match named(&tasks, name)? {
@@ -48,6 +54,11 @@ pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<TaskView>
     };
     let running: Vec<TaskView> = tasks.into_iter().filter(runs).collect();
     if running.is_empty() {
+        if let Some(name) = stopped_name {
+            return Err(Error::Failed(format!(
+                "service {name} is stopped; start it with `muster start {name}`"
+            )));
+        }
         let what = if service { "no task of" } else { "task" };
         let verb = if service { "runs" } else { "does not run" };
         return Err(Error::Failed(format!(

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use muster_proto::v1;
 use muster_types::{
-    problem::{Incident, Problem, ProblemCause, SubjectKind},
+    problem::{Incident, LastBackup, Problem, ProblemCause, SubjectKind},
     show,
     time::Timestamp,
 };
@@ -232,8 +232,34 @@ fn lines(problems: &[Problem], now: Timestamp) -> Vec<String> {
             ));
         }
     }
+    lines.extend(stack_restore_hints(problems));
     lines.push(show::counted(problems.len(), "problem"));
     lines
+}
+
+/// Returns a line for each stack that has several volumes with a backup on lost nodes.
+fn stack_restore_hints(problems: &[Problem]) -> Vec<String> {
+    let mut lost_volumes: BTreeMap<&str, usize> = BTreeMap::new();
+    for problem in problems {
+        let is_lost = matches!(
+            problem.cause,
+            ProblemCause::VolumeNodeDown { .. } | ProblemCause::VolumeNodeRemoved { .. }
+        );
+        let has_backup = matches!(problem.backup, LastBackup::At(_));
+        if is_lost
+            && has_backup
+            && let Some(stack) = problem.stack.as_deref()
+        {
+            *lost_volumes.entry(stack).or_default() += 1;
+        }
+    }
+    lost_volumes
+        .into_iter()
+        .filter(|(_, count)| *count > 1)
+        .map(|(stack, _)| {
+            format!("`muster stack restore {stack}` loads the backups of all volumes of stack {stack} in one step")
+        })
+        .collect()
 }
 
 fn row(problem: &Problem) -> Vec<String> {

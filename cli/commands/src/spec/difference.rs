@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fmt};
 
 use muster_types::{container::ContainerSpec, pin, service::ServiceSpec};
 
-use self::settings::{Setting, Settings};
+use self::settings::{FORCED_RESTARTS_KEY, Setting, Settings};
 use crate::format::text;
 
 /// Maximum length of a value in a line.
@@ -65,6 +65,9 @@ fn visible_value(setting: Option<&Setting>) -> Option<String> {
 impl fmt::Display for Difference {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = &self.key;
+        if key == FORCED_RESTARTS_KEY {
+            return out.write_str("the tasks are recreated on request");
+        }
         if self.before.is_none() && self.after.is_none() {
             return write!(out, "{key}: {}", self.kind.name());
         }

@@ -124,9 +124,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             context,
         )
         .await?;
-        context.out.note(format_args!(
-            "stack {stack} is removed; `muster volume ls` shows its data"
-        ));
+        let hint = if args.volumes {
+            ""
+        } else {
+            "; `muster volume ls` shows its data"
+        };
+        context
+            .out
+            .note(format_args!("stack {stack} is removed{hint}"));
     }
     remove_volumes(&volumes, &daemon, context).await
 }

@@ -153,6 +153,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let nodes = daemon.nodes().await?;
     let truncate = Truncate::unless(args.no_trunc);
     let now = context.environment.now();
+    let hides_advice = args.shape.is_default_table() && !args.no_trunc;
+    let mut has_hidden_advice = false;
     let mut rows = Vec::new();
     for (service, task) in shown {
         let node = nodes
@@ -162,9 +164,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         let hostname = hostname
             .or(task.node_hostname.as_deref())
             .unwrap_or_default();
-        rows.push(row(service, task, hostname, truncate, now));
+        let mut status_text = status(task, now);
+        if hides_advice && let Some(start) = start_of_advice(&status_text) {
+            status_text.truncate(start);
+            has_hidden_advice = true;
+        }
+        rows.push(row(service, task, status_text, hostname, truncate, now));
     }
     args.shape.print(&List::new(COLUMNS, rows), context.out)?;
+    if has_hidden_advice {
+        context.out.flush()?;
+        context
+            .out
+            .note(format_args!("`muster status` explains the problems"));
+    }
     let stopped: Vec<&str> = services
         .iter()
         .filter(|service| service.spec.is_stopped())
@@ -292,9 +305,16 @@ fn status(task: &TaskView, now: Timestamp) -> String {
     }
 }
 
+/// Returns where the cause ends in a status that goes on to advise a command.
+fn start_of_advice(text: &str) -> Option<usize> {
+    let (cause, rest) = text.split_once("; ")?;
+    rest.contains("`muster ").then_some(cause.len())
+}
+
 fn row(
     service: &ServiceView,
     task: &TaskView,
+    status_text: String,
     hostname: &str,
     truncate: Truncate,
     now: Timestamp,
@@ -320,10 +340,14 @@ fn row(
         truncate.id(&task.id),
         task.name(),
         truncate.image(&container.image),
-        format!("\"{command}\""),
+        if command.is_empty() {
+            command
+        } else {
+            format!("\"{command}\"")
+        },
         short_name(service).to_owned(),
         ago(task.created_at, now),
-        status(task, now),
+        status_text,
         show::ports(&ports),
         hostname.to_owned(),
         owner(&service.spec.labels).unwrap_or_default().to_owned(),
@@ -338,5 +362,20 @@ fn short_name(service: &ServiceView) -> &str {
     match service.spec.name_in_stack() {
         Some((_, short)) => short,
         None => &service.spec.name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::start_of_advice;
+
+    #[test]
+    fn only_advice_is_cut_from_a_status() {
+        let advised = "Created: host2 is down; start it, or run `muster volume reset db`";
+        assert_eq!(
+            start_of_advice(advised),
+            Some("Created: host2 is down".len())
+        );
+        assert_eq!(start_of_advice("Created: one cause; another cause"), None);
     }
 }

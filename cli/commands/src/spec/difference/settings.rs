@@ -40,6 +40,9 @@ use muster_types::{
     volume::SCOPE_LABEL,
 };
 
+/// Key of the counter that a request for new tasks raises. No file has it.
+pub(super) const FORCED_RESTARTS_KEY: &str = "forced restarts";
+
 /// Labels of a service that only repeat other settings.
 const DERIVED_LABELS: &[&str] = &[
     CREATED_LABEL,
@@ -239,7 +242,7 @@ impl Settings {
         self.add_resources(resources);
         self.add_restart_policy(restart);
         self.add_placement(placement);
-        self.set("forced restarts", force_update);
+        self.set(FORCED_RESTARTS_KEY, force_update);
         self.set("on_isolation", on_isolation);
         let names = networks.iter().map(|attachment| &attachment.network);
         self.set_list("networks", names);
