@@ -2,7 +2,10 @@
 //! what happened and one about what to do, written where the error is defined.
 
 use muster_ca::CaError;
-use muster_core::{rejection::Rejection, state::CommandOutcome};
+use muster_core::{
+    rejection::{OperationError, Rejection},
+    state::CommandOutcome,
+};
 use muster_proto::{
     metadata::{
         ELECTING_METADATA, LEADER_METADATA, NEXT_MANAGER_METADATA, NOT_AS_SUCH_METADATA,
@@ -132,6 +135,12 @@ fn marked(mut status: Status, rejection: &Rejection) -> Status {
     }
     if matches!(rejection, Rejection::StackDeploying(_)) {
         RejectionReason::StackDeploying.mark(&mut status);
+    }
+    // `operation` is the noun of the running operation's spec.
+    if let Rejection::Operation(OperationError::Busy { operation, .. }) = rejection
+        && operation == "backup"
+    {
+        RejectionReason::BackupRunning.mark(&mut status);
     }
     status
 }

@@ -8,6 +8,7 @@ const METADATA: &str = "muster-reason";
 const MANAGER_RETIRED: &str = "manager-retired";
 const TASKS_STOPPING: &str = "tasks-stopping";
 const STACK_DEPLOYING: &str = "stack-deploying";
+const BACKUP_RUNNING: &str = "backup-running";
 const VOLUMES_AT_RISK: &str = "volumes-at-risk";
 const NODE_REMOVED: &str = "node-removed ";
 
@@ -21,6 +22,8 @@ pub enum RejectionReason {
     TasksStopping,
     /// The change can be repeated once the deployment of its stack has finished.
     StackDeploying,
+    /// The request can be repeated once the backup of one of its volumes has finished.
+    BackupRunning,
     /// The node may have the only data of volumes. The message names them, and what forcing its removal costs.
     VolumesAtRisk,
 }
@@ -33,6 +36,7 @@ impl RejectionReason {
             RejectionReason::ManagerRetired => MANAGER_RETIRED.to_owned(),
             RejectionReason::TasksStopping => TASKS_STOPPING.to_owned(),
             RejectionReason::StackDeploying => STACK_DEPLOYING.to_owned(),
+            RejectionReason::BackupRunning => BACKUP_RUNNING.to_owned(),
             RejectionReason::VolumesAtRisk => VOLUMES_AT_RISK.to_owned(),
         };
         // Every value is plain ASCII.
@@ -52,6 +56,7 @@ impl RejectionReason {
                 MANAGER_RETIRED => Some(RejectionReason::ManagerRetired),
                 TASKS_STOPPING => Some(RejectionReason::TasksStopping),
                 STACK_DEPLOYING => Some(RejectionReason::StackDeploying),
+                BACKUP_RUNNING => Some(RejectionReason::BackupRunning),
                 VOLUMES_AT_RISK => Some(RejectionReason::VolumesAtRisk),
                 _ => None,
             },
@@ -69,6 +74,7 @@ mod tests {
             RejectionReason::NodeRemoved(NodeId::from_bits(7)),
             RejectionReason::ManagerRetired,
             RejectionReason::TasksStopping,
+            RejectionReason::BackupRunning,
             RejectionReason::VolumesAtRisk,
         ] {
             let mut rejection = Status::failed_precondition("for people");

@@ -127,7 +127,8 @@ fn describe(backup: &v1::StackBackup, now: Timestamp) -> Vec<String> {
     }
     if backup.parts.iter().any(|part| part.volume != part.target) {
         lines.push(
-            "passwords and settings in the restored data are those of the other stack".to_owned(),
+            "passwords and settings in the restored data may be those of the other stack"
+                .to_owned(),
         );
     }
     lines.push(

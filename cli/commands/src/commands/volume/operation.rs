@@ -3,8 +3,11 @@
 //! Each of the first four asks the leader to begin an operation, and [`progress`] then follows it. The operation runs
 //! in the cluster. It continues if the command exits, and `cancel` stops it.
 
-use muster_proto::v1;
-use muster_types::parse;
+use std::time::Duration;
+
+use muster_proto::{rejection::RejectionReason, v1};
+use muster_types::{parse, show};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::{
@@ -19,6 +22,9 @@ use crate::{
 
 /// Length of a backup's id in lists.
 const SHORT_ID_CHARS: usize = 8;
+/// Maximum wait for a backup that keeps an operation from beginning.
+const BACKUP_TIMEOUT: Duration = Duration::from_hours(1);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct OperationFlags {
@@ -217,7 +223,11 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
             name: name.clone(),
             ..settings
         };
-        let response = daemon.volumes().back_up_volume(request).await?;
+        let send = || async {
+            let response = daemon.volumes().back_up_volume(request.clone()).await;
+            response.map_err(Error::from)
+        };
+        let response = after_running_backup(send, args.flags.wait, context).await?;
         return progress::follow(&daemon, response.into_inner(), args.flags.wait, context).await;
     }
     let request = v1::BackUpVolumesRequest {
@@ -228,6 +238,37 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
     back_up_together(request, args.flags.wait, &daemon, context).await
 }
 
+/// Sends a request, and repeats it while a backup of one of its volumes is running. With `--detach`, it sends it once.
+async fn after_running_backup<T, F: Future<Output = Result<T, Error>>>(
+    send: impl Fn() -> F,
+    wait: WaitFlags,
+    context: &mut Context<'_>,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + BACKUP_TIMEOUT;
+    let mut needs_note = !wait.quiet;
+    loop {
+        let may_wait = !wait.detach && Instant::now() < deadline;
+        match send().await {
+            Err(Error::Rejected(status))
+                if may_wait
+                    && RejectionReason::of(&status) == Some(RejectionReason::BackupRunning) => {}
+            outcome => return outcome,
+        }
+        if std::mem::take(&mut needs_note) {
+            context.out.note(format_args!(
+                "waiting up to {} for a running backup; `muster volume ls` shows it",
+                show::duration(BACKUP_TIMEOUT)
+            ));
+        }
+        tokio::select! {
+            () = sleep(BACKUP_POLL_INTERVAL) => {}
+            _ = tokio::signal::ctrl_c() => {
+                return Err(Error::Failed("interrupted; the running backup continues".to_owned()));
+            }
+        }
+    }
+}
+
 /// Begins the backups of one request, and follows them.
 pub(crate) async fn back_up_together(
     request: v1::BackUpVolumesRequest,
@@ -235,9 +276,11 @@ pub(crate) async fn back_up_together(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let response = daemon
-        .volumes()
-        .back_up_volumes(request)
+    let send = || async {
+        let response = daemon.volumes().back_up_volumes(request.clone()).await;
+        response.map_err(Error::from)
+    };
+    let response = after_running_backup(send, wait, context)
         .await?
         .into_inner();
     context.out.warn(&response.warnings);
@@ -288,7 +331,8 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
             name,
             ..request_template.clone()
         };
-        let operation = match begin_restore(&daemon, request, args.path.as_deref()).await {
+        let send = || begin_restore(&daemon, request.clone(), args.path.as_deref());
+        let operation = match after_running_backup(send, args.flags.wait, context).await {
             Ok(operation) => operation,
             Err(error) if is_single => return Err(error),
             Err(error) => {

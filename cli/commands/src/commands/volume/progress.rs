@@ -408,14 +408,14 @@ fn result_line(operation: &v1::VolumeOperation, now: Timestamp) -> String {
             )
         }
         Kind::Restore => {
-            let verb = if operation.volumes.len() == 1 {
-                "is"
+            if operation.volumes.len() == 1 {
+                format!(
+                    "{subject} is restored on node {node} from backup {backup_id}, made {backup_age}"
+                )
             } else {
-                "are"
-            };
-            format!(
-                "{subject} {verb} restored on node {node} from backup {backup_id}, made {backup_age}"
-            )
+                // Each volume has a backup with its own id, and the user may have named any of them.
+                format!("{subject} are restored on node {node} from backups made {backup_age}")
+            }
         }
         Kind::Backup => {
             let frozen = match operation.frozen_ms {

@@ -1,7 +1,7 @@
 //! Gives each volume with data and no schedule a daily backup, as soon as the cluster has a writable store.
 //!
 //! Default backups are derived from the state, and are never stored as settings of the volume. Their retention removes
-//! only other default backups.
+//! only other default backups. They are snapshots, unless the volume declares a dump that can be loaded again.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -102,7 +102,14 @@ fn of_volume(
     let Some(store) = configured_store.or(preferred_store) else {
         return Some(DefaultBackup::NoStore);
     };
-    let policy = default_policy(store);
+    let mut policy = default_policy(store);
+    // Paused settings may have no service left that could run their command. No default stops a task.
+    if let Some(settings) = settings
+        && !settings.is_paused
+        && !settings.policy.restore_command.is_empty()
+    {
+        policy.method.clone_from(&settings.policy.method);
+    }
     Some(match end_of_notice(state, volume, now) {
         Some(begins_at) => DefaultBackup::Announced { policy, begins_at },
         None => DefaultBackup::Daily(policy),

@@ -76,6 +76,29 @@ fn data_without_a_schedule_is_backed_up_daily_once_a_store_exists() {
 }
 
 #[test]
+fn a_default_backup_is_a_dump_only_if_that_can_be_loaded() {
+    let dump = [
+        ("store", "nas"),
+        ("command", "pg_dump"),
+        ("restore_command", "psql"),
+    ];
+    for (labels, method) in [
+        (&[("store", "nas")][..], "snapshot"),
+        (&[("store", "nas"), ("method", "stop")][..], "snapshot"),
+        (&dump[..2], "snapshot"),
+        (&dump[..], "command"),
+    ] {
+        let mut lab = Lab::new(&[], labels);
+        lab.begin_defaults();
+        add_store(&mut lab.world);
+        let Some(DefaultBackup::Daily(policy)) = lab.default_backup() else {
+            panic!("no default backups");
+        };
+        assert_eq!(policy.method.name(), method);
+    }
+}
+
+#[test]
 fn a_volume_with_a_schedule_or_with_none_gets_no_default_backup() {
     for labels in [
         &[("schedule", "none")][..],
