@@ -172,6 +172,8 @@ fn a_dump_is_restored_in_one_step_also_after_its_host_is_lost() {
         &laptop,
         "holds shop_db /db/rows later; holds shop_db /same-container later",
     );
+    let has_no_scratch = "[ -z \"$(admin volume ls | grep muster-verify)\" ]";
+    laptop.until(has_no_scratch);
 
     let home = laptop.ok("admin volume inspect -f '{{.NodeID}}' shop_db");
     let host = (1..3).find(|host| laptop.cluster[*host].node_id() == home.trim());
@@ -181,7 +183,7 @@ fn a_dump_is_restored_in_one_step_also_after_its_host_is_lost() {
         &laptop,
         "admin stack restore shop --yes; holds shop_db /db/rows orders; holds shop_web /uploads/a photo",
     );
-    laptop.until("[ -z \"$(admin volume ls | grep muster-verify)\" ]");
+    laptop.until(has_no_scratch);
 }
 
 /// The health check passes while the database still sets up its directory, as with a temporary server.

@@ -8,14 +8,15 @@ use muster_tests::{busybox, daemon::Engine, engine, laptop::Laptop};
 use super::{QUICK, laptop};
 use crate::host_paths::separate_in;
 
-/// `begins_here NAME` deploys the project, and checks the plan, the home and the tasks.
+/// `begins_here NAME` deploys the project, and checks the plan, the home and the tasks. Nodes are named by
+/// id, because the test hosts share a hostname.
 const FUNCTIONS: &str = r#"
-here=$(admin node inspect -f '{{.Description.Hostname}}' self)
+here=$(admin node inspect -f '{{.ID}}' self)
 begins_here() {
     said=$(admin up -p $1 2>&1) || { echo "$said"; false; }
     echo "$said"; grep "home is node $here," <<<"$said"
     admin stack ls --format '{{.Name}} {{.Home}}' | grep -x "$1 $here"
-    [ "$(admin stack ps --filter desired-state=running --format '{{.Node}}' $1 | sort -u)" = $here ]
+    [ $(admin node ps -q -f desired-state=running -f name=$1_ $here | wc -l) = 2 ]
     admin up -p $1 2>&1 | grep 'revision 1 is unchanged'
 }
 "#;
