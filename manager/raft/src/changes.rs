@@ -142,6 +142,7 @@ pub(crate) fn merge_touched(held: &mut TouchedObjects, new: &TouchedObjects, pla
         orders,
         stacks,
         backup_labels: _,
+        stop_timeouts: _,
         events: _,
     } = new;
     held.services.extend(services);

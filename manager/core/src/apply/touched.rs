@@ -40,6 +40,8 @@ pub struct TouchedObjects {
     pub stacks: bool,
     /// Labels may now say something else about the backups of a volume. Like `events`, it does not leave `apply`.
     pub backup_labels: bool,
+    /// The timeout of `muster stop` changed for some service. It does not leave `apply` either.
+    pub stop_timeouts: bool,
     /// Events for users. [`super::apply_with_events`] takes them out so that nobody else finds any.
     pub events: Vec<Event>,
 }
@@ -57,6 +59,8 @@ impl TouchedObjects {
             (!mounts.is_empty()).then_some((mounts, &spec.labels, spec.mode))
         });
         self.backup_labels |= old != new;
+        let stop_timeout = |service: Option<&Service>| service?.spec.stop_timeout();
+        self.stop_timeouts |= stop_timeout(before) != stop_timeout(after);
         let ports = |service: Option<&Service>| {
             service
                 .filter(|service| assign::has_ingress_ports(service))
@@ -81,9 +85,10 @@ impl TouchedObjects {
         state: &State,
         version: muster_types::version::Version,
     ) {
+        let has_new_timeout = std::mem::take(&mut self.stop_timeouts);
         let follows_labels = |task: &&Task| {
             let mut mounts = task.template.spec.container.mounts.iter();
-            task.desired >= DesiredState::Shutdown
+            (has_new_timeout && task.desired >= DesiredState::Shutdown)
                 || mounts.any(|mount| mount.data_source().is_some())
         };
         let changed = self.services.iter().filter_map(|id| state.service(*id));
