@@ -46,25 +46,14 @@ pub struct Args {
     #[arg(
         long,
         value_name = "BACKUP",
-        conflicts_with = "former",
         value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
     pub from: Option<String>,
     /// Export only this file or directory of the backup; the path begins at the root of the volume
-    #[arg(
-        long,
-        value_name = "PATH",
-        requires = "from",
-        conflicts_with = "former"
-    )]
+    #[arg(long, value_name = "PATH", requires = "from")]
     pub path: Option<String>,
     /// Store of the backup (default: the volume's, or the only one)
-    #[arg(
-        long,
-        value_name = "STORE",
-        requires = "from",
-        conflicts_with = "former"
-    )]
+    #[arg(long, value_name = "STORE", requires = "from")]
     pub store: Option<String>,
     /// Write the archive to this file, like FILE
     #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
@@ -78,6 +67,10 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    crate::flags::apart(
+        ("--former", args.former),
+        &[("--from", args.from.is_some())],
+    )?;
     let file = args
         .output
         .as_deref()
