@@ -2,7 +2,8 @@
 //!
 //! Standard input is a socket for messages, each after its length in four bytes. The daemon sends a `VolumeJob` and
 //! at most one `VolumeJobRelease` of each kind, and receives `VolumeJobStatus`. Standard output is
-//! a socket for bulk data.
+//! a socket for bulk data. A process that sends the rounds of a standby copy receives `RoundRequest`s in place of
+//! releases.
 
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ pub const SET_ASIDE: [&str; 3] = [
     ".muster-former_removed-",
     ".muster-upload-",
 ];
+
+/// Name of the directory with a volume's standby copy, in the volume's staging directory.
+pub const STANDBY_TREE: &str = "tree";
 
 /// Maximum time for which containers are frozen. Their clients wait meanwhile.
 pub const FREEZE_MAX: Duration = Duration::from_secs(10);

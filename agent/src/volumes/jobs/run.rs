@@ -124,6 +124,9 @@ impl Job {
             | Action::Prepare
             | Action::List
             | Action::Dump
+            | Action::SendRounds
+            | Action::ReceiveRounds
+            | Action::ReplayRound
             | Action::RestoreImages => {
                 return Err("its muster is too old for this; upgrade it".to_owned());
             }
