@@ -61,6 +61,7 @@ impl ClusterApi {
         let names_keep_for = wire.keep_for_ms.is_some();
         let must_survive = wire.must_survive_host_loss;
         let are_backups_optional = wire.are_backups_optional;
+        let names_standby = wire.standby_max_loss_ms.is_some();
         let mut spec = ClusterSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::cluster_spec(&spec).map_err(|error| status::malformed(&error))?;
         self.handle.up_to_date().await?;
@@ -87,6 +88,9 @@ impl ClusterApi {
                 }
                 if !names_keep_for {
                     spec.keep_for = current.keep_for;
+                }
+                if !names_standby {
+                    spec.standby_max_loss = current.standby_max_loss;
                 }
                 if keeps_as_written {
                     spec.as_written.clone_from(&current.as_written);
@@ -143,6 +147,7 @@ fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
         required,
         must_survive_host_loss,
         are_backups_optional,
+        standby_max_loss,
         no_new_privileges
     );
     names.into_iter().flatten().collect::<Vec<_>>().join(", ")

@@ -29,6 +29,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
             }),
             must_survive_host_loss: Some(domain.must_survive_host_loss),
             are_backups_optional: Some(domain.are_backups_optional),
+            standby_max_loss_ms: Some(domain.standby_max_loss.map_or(0, field::to_millis)),
             as_written: Some(domain.as_written.0.clone()),
             no_new_privileges: Some(domain.no_new_privileges),
         }
@@ -62,6 +63,11 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
                 .collect::<Result<_>>()?,
             must_survive_host_loss: wire.must_survive_host_loss.unwrap_or(false),
             are_backups_optional: wire.are_backups_optional.unwrap_or(false),
+            standby_max_loss: wire
+                .standby_max_loss_ms
+                .filter(|millis| *millis > 0)
+                .map(|millis| field::duration("standby_max_loss_ms", millis))
+                .transpose()?,
             as_written: field::as_written(wire.as_written.unwrap_or_default())?,
             no_new_privileges: wire.no_new_privileges.unwrap_or(true),
         })

@@ -50,6 +50,9 @@ pub struct ClusterSpec {
     /// Data that has no backups, because there is no store for them, is no problem.
     #[serde(default, skip_serializing_if = "is_off")]
     pub are_backups_optional: bool,
+    /// Gives each stack that does not decline it a [standby](crate::standby) with this `max_loss`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_max_loss: Option<Duration>,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
     pub as_written: AsWritten,
     /// Default of services that do not choose. It is on in clusters from before this setting.
@@ -132,6 +135,7 @@ impl Default for ClusterSpec {
             required: BTreeSet::new(),
             must_survive_host_loss: false,
             are_backups_optional: false,
+            standby_max_loss: None,
             as_written: AsWritten::default(),
             no_new_privileges: false,
         }

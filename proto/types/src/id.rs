@@ -129,6 +129,8 @@ object_id! {
     UploadId,
     /// Id of a move, a backup or a restore.
     OperationId,
+    /// Id of a standby copy.
+    StandbyId,
     /// Task id. A task is one attempt to fill one slot on one node.
     TaskId,
 }

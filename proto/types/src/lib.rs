@@ -63,6 +63,7 @@ pub mod schedule;
 pub mod service;
 pub mod show;
 pub mod stack;
+pub mod standby;
 pub mod task;
 pub mod task_state;
 pub mod time;

@@ -11,6 +11,7 @@ use muster_types::{
     id::{NodeId, ServiceId},
     node::NodeState,
     observation::NodeObservation,
+    standby::{CopyReport, SenderReport, Standby, StandbyReport},
     time::Timestamp,
 };
 
@@ -27,6 +28,8 @@ pub struct Liveness {
     observations: Arc<BTreeMap<NodeId, Arc<NodeObservation>>>,
     /// The largest of each service in `observations`.
     memory_peaks: Arc<BTreeMap<ServiceId, u64>>,
+    /// The latest report of each node that has a part in a standby, and when it was requested.
+    standby_reports: BTreeMap<NodeId, (Arc<StandbyReport>, Timestamp)>,
 }
 
 /// Minimum size of a clock jump. Smaller differences are drift between two clocks. They add up
@@ -106,6 +109,7 @@ impl Liveness {
         self.nodes.remove(&node);
         self.absences.remove(&node);
         self.shutting_down.remove(&node);
+        self.standby_reports.remove(&node);
         self.observe(node, &Arc::default());
         Arc::make_mut(&mut self.observations).remove(&node);
     }
@@ -135,6 +139,26 @@ impl Liveness {
     #[must_use]
     pub fn observation(&self, node: NodeId) -> Option<&NodeObservation> {
         self.observations.get(&node).map(Arc::as_ref)
+    }
+
+    /// Records a report that was requested at `at`. The report stays when its node goes down. A jump of the clock does
+    /// not move `at`, so it can only make a copy seem older.
+    pub fn note_standby(&mut self, node: NodeId, report: StandbyReport, at: Timestamp) {
+        self.standby_reports.insert(node, (Arc::new(report), at));
+    }
+
+    /// Returns what the standby's primary has last reported about it, and when that was requested.
+    #[must_use]
+    pub fn sender_report(&self, standby: &Standby) -> Option<(&SenderReport, Timestamp)> {
+        let (report, at) = self.standby_reports.get(&standby.primary)?;
+        Some((report.sends.get(&standby.id)?, *at))
+    }
+
+    /// Returns what the node with the standby's copy has last reported about it, and when that was requested.
+    #[must_use]
+    pub fn copy_report(&self, standby: &Standby) -> Option<(&CopyReport, Timestamp)> {
+        let (report, at) = self.standby_reports.get(&standby.node)?;
+        Some((report.copies.get(&standby.id)?, *at))
     }
 
     pub(crate) fn memory_peaks(&self) -> &BTreeMap<ServiceId, u64> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Result, ValidationError, networks};
-use crate::{cluster::ClusterSpec, resources::PIDS_MAX, show};
+use crate::{cluster::ClusterSpec, resources::PIDS_MAX, show, standby::StandbySettings};
 
 /// With a shorter interval, heartbeats of a busy host would be late for irrelevant reasons.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
@@ -92,6 +92,15 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result {
             format!("a default limit of {pids} processes cannot be set"),
             format!("use {PIDS_MIN} to {PIDS_MAX}, or 0 for none"),
         ));
+    }
+    if let Some(max_loss) = spec.standby_max_loss {
+        between(
+            "standby_max_loss_ms",
+            "standby's max_loss",
+            max_loss,
+            StandbySettings::default().max_loss_min(),
+            StandbySettings::DURATION_MAX,
+        )?;
     }
     networks::address_pool(spec.address_pool)
 }
