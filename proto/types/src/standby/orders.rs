@@ -77,6 +77,8 @@ pub struct SenderReport {
     pub age: Option<Duration>,
     /// The nodes are connected, and the passes have got as far as a freeze, even if that took too long.
     pub is_caught_up: bool,
+    /// The age that the copy had reached when the latest round replaced it. It is zero after the first round.
+    pub age_peak: Duration,
     /// The length of the latest freeze.
     pub pause: Duration,
     /// The progress of the present round.
