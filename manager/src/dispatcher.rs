@@ -13,7 +13,7 @@ mod filled;
 mod hello;
 pub(crate) mod log_streams;
 mod outbox;
-mod placeholders;
+pub(crate) mod placeholders;
 mod projects;
 mod registry_credentials;
 pub mod reports;

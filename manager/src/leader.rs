@@ -18,6 +18,7 @@ pub(crate) mod root_rotation;
 pub(crate) mod routes;
 pub(crate) mod runs;
 pub(crate) mod stacks;
+pub(crate) mod standbys;
 pub(crate) mod volumes;
 
 use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Duration};

@@ -18,7 +18,8 @@ use muster_core::{
 };
 use muster_raft::platform::{Slowdown, clock::Clock};
 use muster_types::{
-    id::NodeId, lock::MutexExt, node::NodeState, observation::NodeObservation, time::Timestamp,
+    id::NodeId, lock::MutexExt, node::NodeState, observation::NodeObservation,
+    standby::StandbyReport, time::Timestamp,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -93,6 +94,11 @@ impl Leases {
     /// Starts no plan, because an observation moves no task.
     pub(crate) fn observe(&self, node: NodeId, observation: &Arc<NodeObservation>) {
         self.ledger().observe(node, observation);
+    }
+
+    /// Records what a node has reported about its standbys, in response to a request that was sent at `at`.
+    pub(crate) fn note_standby(&self, node: NodeId, report: StandbyReport, at: Timestamp) {
+        self.ledger().note_standby(node, report, at);
     }
 
     /// Returns how long after the expiry of its lease a node is still not down.

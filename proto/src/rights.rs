@@ -112,6 +112,7 @@ rights! {
     Volumes/UpdateVolumes: Admin, Change, "volume update";
     Volumes/DeleteVolume: Deployer, Direct, "volume rm";
     Volumes/ReplaceVolume: Admin, Change, "volume replace";
+    Volumes/PromoteVolume: Admin, Change, "volume promote";
     Volumes/MoveVolume: Admin, Change, "volume move";
     Volumes/BackUpVolume: Operator, Change, "volume backup";
     Volumes/RestoreVolume: Admin, Change, "volume restore";

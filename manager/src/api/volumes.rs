@@ -19,6 +19,7 @@ mod restore_spec;
 mod settings;
 mod stack_backups;
 mod stack_restore;
+mod standby;
 mod store_keys;
 pub(super) mod stores;
 mod verification;
@@ -111,6 +112,7 @@ impl volumes_server::Volumes for VolumesApi {
             .handle
             .replica
             .read(|state| listing::volumes(state, &down, &names, self.handle.platform.clock.now()));
+        self.add_standbys(&mut volumes);
         if with_sizes {
             listing::add_details(&mut volumes, &sessions);
         }
@@ -178,6 +180,16 @@ impl volumes_server::Volumes for VolumesApi {
         self.replace(context, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn promote_volume(
+        &self,
+        request: Request<v1::PromoteVolumeRequest>,
+    ) -> RpcResult<v1::PromoteVolumeResponse> {
+        self.handle.up_to_date().await?;
+        self.begin_promotion(self.handle.context(&request)?, request.into_inner())
+            .await?;
+        Ok(Response::new(v1::PromoteVolumeResponse {}))
     }
 
     async fn move_volume(

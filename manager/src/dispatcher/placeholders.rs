@@ -11,7 +11,7 @@ use muster_core::{services::predicates, state::State};
 use muster_types::assignment::Assignment;
 
 /// Uses the present values. A running task keeps the values that its container was created with.
-pub(super) fn fill_in(state: &State, assignments: &mut [Assignment]) {
+pub(crate) fn fill_in(state: &State, assignments: &mut [Assignment]) {
     for assignment in assignments {
         let Some(task) = state.task(assignment.task_id) else {
             continue;

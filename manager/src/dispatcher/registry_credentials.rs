@@ -1,5 +1,5 @@
 //! Credentials for nodes that pull images. A node gets only the credentials for a task's image,
-//! and only while the task is its own or about to move there.
+//! and only while the task is its own, is about to move there, or has its standby there.
 
 use muster_ca::registry_credentials;
 use muster_core::state::State;
@@ -46,7 +46,11 @@ fn needed(state: &State, node: NodeId, task: TaskId) -> Option<Vec<ServiceCreden
             && muster_core::volumes::of_task(state, task)
                 .any(|mounted| one.spec.has_volume(&mounted.name))
     });
-    if !moves_there && (task.node_id != Some(node) || !task.is_active()) {
+    let has_standby_there = muster_core::volumes::of_task(state, task).any(|mounted| {
+        let standby = state.standbys().of_volume(&mounted.name);
+        standby.is_some_and(|standby| standby.node == node)
+    });
+    if !moves_there && !has_standby_there && (task.node_id != Some(node) || !task.is_active()) {
         return None;
     }
     let service = state.service(task.service_id);

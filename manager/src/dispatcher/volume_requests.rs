@@ -95,6 +95,8 @@ pub(crate) struct LatestSurvey {
     pub(crate) missed_writes: BTreeSet<String>,
     /// The tasks with data in a volume without a name that the node has failed to keep.
     pub(crate) failed_pins: BTreeMap<TaskId, FailedPin>,
+    /// The latest response has said that the node has a part in a standby, or the remains of one.
+    pub(crate) has_standby: bool,
     /// Log index at the first survey of the session. The node has missed the generations up to there.
     first_index: Option<u64>,
     /// The latest finished operation that the node has been notified of.
@@ -211,7 +213,9 @@ impl NodeVolumes {
             .send((request, caller))
             .await
             .map_err(|_closed| SESSION_CLOSED)?;
-        response.await.map_err(|_closed| SESSION_CLOSED)
+        let response = response.await.map_err(|_closed| SESSION_CLOSED)?;
+        self.latest().has_standby = response.has_standby;
+        Ok(response)
     }
 
     /// Has the node write the markers that are due, and stores what it has under these names. No names stand for all.
@@ -310,11 +314,14 @@ impl NodeVolumes {
         let due = earlier.filter(|(volume, _)| names.is_empty() || names.contains(&volume.name));
         let requests = due.map(|(volume, marker)| {
             let successor = volume.node.map(|node| node_name(state, node));
+            // The node may have returned between the decision to promote and its commit.
+            let lost = state.standbys().lost_period(&volume.name);
+            let was_replaced = lost.is_some_and(|lost| lost.node == self.node);
             let request = Supersession {
                 name: volume.name.clone(),
                 marker: Some(marker.into()),
                 successor: successor.unwrap_or_default(),
-                was_away: volume.since.0 <= first_index,
+                was_away: was_replaced || volume.since.0 <= first_index,
             };
             (marker, request)
         });

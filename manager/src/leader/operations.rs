@@ -21,7 +21,10 @@ use muster_core::{
     command::OperationCommand,
     images,
     state::{LeftCopy, OperationFailure, State, VolumeOperation},
-    volumes::operations::{backups, driver, driver::JobReport, moves, returns},
+    volumes::{
+        operations::{backups, driver, driver::JobReport, last_round, moves, returns},
+        standbys,
+    },
 };
 use muster_proto::v1::{self, volume_request::Request};
 use muster_raft::{
@@ -448,6 +451,10 @@ impl TermState {
             .and_then(|node| self.responded_at.get(&node));
         if writer.failure.is_none() && responded_at.is_none_or(|at| at.elapsed() > REPORT_AGE_MAX) {
             writer = &no_report;
+        }
+        if let Some(standby) = standbys::of_move(view.state, operation) {
+            let (reader, writer) = last_round::reports(view, operation, standby, reader, writer);
+            return driver::next(view, operation, &reader, &writer);
         }
         driver::next(view, operation, reader, writer)
     }

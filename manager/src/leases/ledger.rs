@@ -29,7 +29,10 @@ use muster_core::cluster::{
     lease_timing::LeaseTiming,
     liveness::{LEAP_MIN, Liveness},
 };
-use muster_types::{id::NodeId, node::NodeState, observation::NodeObservation, time::Timestamp};
+use muster_types::{
+    id::NodeId, node::NodeState, observation::NodeObservation, standby::StandbyReport,
+    time::Timestamp,
+};
 
 /// Interval between checks of the leases. The failover of a lost node waits at most this long
 /// beyond the node's lease.
@@ -236,6 +239,13 @@ impl Ledger {
             .is_some_and(|leading| leading.known.contains(&node))
         {
             self.liveness.observe(node, observation);
+        }
+    }
+
+    pub(super) fn note_standby(&mut self, node: NodeId, report: StandbyReport, at: Timestamp) {
+        let leading = self.leading.as_ref();
+        if leading.is_some_and(|leading| leading.known.contains(&node)) {
+            self.liveness.note_standby(node, report, at);
         }
     }
 

@@ -233,6 +233,14 @@ pub(super) async fn start(
     };
     let operations = Arc::clone(&runner.wake);
     tasks.spawn(platform.run(runner.run(stop.clone())));
+    let standbys = leader::standbys::StandbyKeeper {
+        replica: replica.clone(),
+        leases: leases.clone(),
+        sessions: sessions.clone(),
+        platform: platform.clone(),
+        operations: Arc::clone(&operations),
+    };
+    tasks.spawn(platform.run(standbys.run(stop.clone())));
     tasks.spawn(platform.run(leader.run(stop.clone())));
     tasks.spawn(platform.run(discovery.run(stop.clone())));
     let route_tables = Arc::new(RouteTables::new(config.cluster_key.clone()));

@@ -247,6 +247,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::UpdateVolumes => {
             with!(|it: UpdateVolumesRequest| check.name(&it.names.join(",")))
         }
+        Rpc::PromoteVolume => with!(|it: PromoteVolumeRequest| check.volume(&it.name)),
         Rpc::MoveVolume => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
         Rpc::RestoreVolume => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
         Rpc::RestoreVolumePath => with!(|it: RestoreVolumePathRequest| {

@@ -276,6 +276,7 @@ fn each_method_lists_its_allowed_callers() {
         Volumes/ListStackBackups: manager, local
         Volumes/ListVolumes: manager, local
         Volumes/MoveVolume: manager, local
+        Volumes/PromoteVolume: manager, local
         Volumes/PutBackupStore: manager, local
         Volumes/ReplaceOriginal: manager, local
         Volumes/ReplaceVolume: manager, local

@@ -86,7 +86,7 @@ impl VolumesApi {
     }
 
     /// Waits until the state of every node is known, and returns those states.
-    async fn known_liveness(&self) -> Liveness {
+    pub(super) async fn known_liveness(&self) -> Liveness {
         let nodes: Vec<NodeId> = self
             .handle
             .replica

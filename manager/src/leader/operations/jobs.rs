@@ -15,6 +15,7 @@ use muster_core::{
     volumes::operations::{
         backups,
         driver::{JobReport, JobState},
+        last_round,
         moves::VolumeGroup,
         origins, verification,
     },
@@ -109,10 +110,15 @@ pub(super) fn for_host(
     {
         return Ok(None);
     }
+    if let Some(standby) = volumes::standbys::of_move(state, operation) {
+        job.volumes = last_round::other_volumes(operation, standby);
+        if job.volumes.is_empty() {
+            return Ok(None);
+        }
+    }
     let is_reader = host.is_some() && host == operation.reader();
     if is_reader {
-        let stored_volumes = operation
-            .spec
+        let stored_volumes = job
             .volumes
             .iter()
             .filter_map(|name| state.volumes().get(name));
@@ -345,7 +351,7 @@ pub(super) fn failed(id: &str, error: &str) -> v1::VolumeJobStatus {
 }
 
 /// Shortens a message and replaces its control characters. Errors can contain file names and the output of commands.
-fn printable(message: &str) -> String {
+pub(crate) fn printable(message: &str) -> String {
     message
         .chars()
         .take(MESSAGE_CHARS_MAX)

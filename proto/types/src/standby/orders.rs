@@ -79,6 +79,8 @@ pub struct SenderReport {
     pub is_caught_up: bool,
     /// The age that the copy had reached when the latest round replaced it. It is zero after the first round.
     pub age_peak: Duration,
+    /// The round of this [`StandbyStep::LastRound`] is committed, and the volumes record that they were copied.
+    pub last_round: Option<Version>,
     /// The length of the latest freeze.
     pub pause: Duration,
     /// The progress of the present round.

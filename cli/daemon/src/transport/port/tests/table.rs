@@ -283,6 +283,7 @@ async fn every_rpc_by_every_caller() {
         Volumes/UpdateVolumes: manager, local
         Volumes/DeleteVolume: manager, local
         Volumes/ReplaceVolume: manager, local
+        Volumes/PromoteVolume: manager, local
         Volumes/MoveVolume: manager, local
         Volumes/BackUpVolume: manager, local
         Volumes/RestoreVolume: manager, local
