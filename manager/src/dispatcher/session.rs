@@ -14,10 +14,11 @@ use futures_util::{
 };
 use muster_core::{
     assign,
-    cluster::lease_timing::LeaseTiming,
+    cluster::{lease_timing::LeaseTiming, liveness::ClusterView},
     plan::shutdown,
     rejection::Rejection,
     state::{CommandOutcome, State},
+    volumes::operations::standbys,
 };
 use muster_proto::{
     convert::ConvertError,
@@ -26,6 +27,7 @@ use muster_proto::{
 use muster_raft::{
     changes::debounce::Debouncer,
     consensus::leadership::{Leadership, QuorumContact},
+    platform::clock::Clock,
     replica::{ProposeError, Replica},
 };
 use muster_types::{
@@ -78,6 +80,7 @@ pub(super) struct Session {
     replica: Replica,
     quorum_contact: QuorumContact,
     leases: Leases,
+    clock: Arc<dyn Clock>,
     batcher: ReportBatcher,
     streams: Streams,
     seated: SessionGuard,
@@ -157,6 +160,7 @@ impl Session {
             node,
             quorum_contact: dispatcher.quorum_contact.clone(),
             leases: dispatcher.leases.clone(),
+            clock: Arc::clone(&dispatcher.clock),
             batcher: dispatcher.reports.clone(),
             streams: dispatcher.streams.clone(),
             seated: dispatcher.sessions.take_seat(node),
@@ -308,9 +312,20 @@ impl Session {
     }
 
     fn may_shut_down(&self) -> bool {
-        let is_shutting_down = self.shutting_down.borrow().contains(&self.node);
-        let awaits_successors = |state: &State| shutdown::awaits_successors(state, self.node);
-        is_shutting_down && !self.replica.read(awaits_successors)
+        if !self.shutting_down.borrow().contains(&self.node) {
+            return false;
+        }
+        let liveness = self.leases.liveness();
+        let now = self.clock.now();
+        self.replica.read(|state| {
+            let view = ClusterView {
+                state,
+                liveness: &liveness,
+                now,
+            };
+            !shutdown::awaits_successors(state, self.node)
+                && !standbys::delays_shutdown(view, self.node)
+        })
     }
 
     fn may_listen(&self) -> bool {
