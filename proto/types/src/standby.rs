@@ -15,7 +15,9 @@ pub use self::{
         CopyReport, SenderReport, StandbyFailure, StandbyOrder, StandbyOrders, StandbyReport,
         StandbyStep,
     },
-    settings::{LABEL, LABEL_KEYS, StandbyChoice, StandbySettings, label, volume_label},
+    settings::{
+        LABEL, LABEL_KEYS, StandbyChoice, StandbySettings, VOLUME_KEY_PREFIX, label, volume_label,
+    },
 };
 use crate::{
     id::{NodeId, StandbyId, UploadId},

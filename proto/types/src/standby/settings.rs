@@ -15,7 +15,7 @@ pub const LABEL: &str = "muster.standby";
 pub const LABEL_KEYS: [&str; 4] = ["max_loss", "every", "after", "max_pause"];
 
 /// Start of the labels of [`volume_label`], after [`LABEL`] and a dot.
-const VOLUME_KEY_PREFIX: &str = "volume.";
+pub const VOLUME_KEY_PREFIX: &str = "volume.";
 
 /// With a shorter interval, the passes over the files would never rest.
 const EVERY_MIN: Duration = Duration::from_secs(1);
