@@ -221,7 +221,7 @@ impl Agent {
     }
 }
 
-fn obeyed(task: &v1::Assignment) -> v1::TaskReport {
+pub(crate) fn obeyed(task: &v1::Assignment) -> v1::TaskReport {
     match task.desired() {
         v1::DesiredState::Ready => report(task, v1::TaskState::Ready),
         v1::DesiredState::Running => report(task, v1::TaskState::Running),

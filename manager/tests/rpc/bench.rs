@@ -13,6 +13,7 @@ use muster_manager::{Config, Handle, Manager, Platform, Start, bootstrap, prefli
 use muster_proto::v1::{
     self, control_client::ControlClient, dispatcher_client::DispatcherClient,
     membership_client::MembershipClient, stacks_client::StacksClient,
+    volumes_client::VolumesClient,
 };
 use muster_raft::{
     consensus::alone::SingleNodeTransport,
@@ -52,6 +53,8 @@ use tonic::{
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bits(1);
 pub(crate) const NODE: NodeId = NodeId::from_bits(2);
+/// Metadata with the id of another node that calls the dispatcher.
+pub(crate) const CALLER: &str = "test-caller";
 /// Outlasts a test, because the agents of these tests send no heartbeats by themselves.
 pub(crate) const LEASE: Duration = Duration::from_secs(60);
 /// Initial digests of `app:1` and `app:2`.
@@ -259,13 +262,19 @@ impl Bench {
         let address = listener.local_addr().expect("bound");
         let identified =
             InterceptedService::new(handle.dispatcher(), move |mut request: Request<()>| {
-                request.extensions_mut().insert(peer);
+                let caller = request.metadata().get(CALLER);
+                let caller = caller.and_then(|id| id.to_str().ok()?.parse().ok());
+                let node_id = caller.unwrap_or(peer.node_id);
+                request
+                    .extensions_mut()
+                    .insert(PeerIdentity { node_id, ..peer });
                 Ok::<_, Status>(request)
             });
         let members = InterceptedService::new(handle.membership(), identify);
         let router = Server::builder()
             .add_service(handle.control())
             .add_service(handle.stacks())
+            .add_service(handle.volumes())
             .add_service(identified)
             .add_service(members);
         let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
@@ -308,6 +317,10 @@ impl Bench {
 
     pub(crate) fn stacks(&self) -> StacksClient<Channel> {
         StacksClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn volumes(&self) -> VolumesClient<Channel> {
+        VolumesClient::new(self.channel.clone())
     }
 
     pub(crate) fn membership(&self) -> MembershipClient<Channel> {

@@ -16,4 +16,5 @@ mod services;
 mod sessions;
 mod settings;
 mod stacks;
+mod standbys;
 mod trust;
