@@ -19,6 +19,7 @@ mod routes;
 mod runs;
 mod service;
 mod sidecars;
+mod standby;
 mod volumes_from;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,8 @@ struct DeclaredObjects {
     networks: BTreeMap<String, String>,
     volumes: BTreeMap<String, mounts::VolumeDefinition>,
     backups: Vec<backups::VolumeBackup>,
+    /// The standby settings of the stack, which each service gets.
+    standby_labels: BTreeMap<String, String>,
     files: BTreeMap<(FileKind, String), String>,
     values: ContentVariables,
     /// Keys of the secrets that only builds use.
@@ -107,6 +110,10 @@ impl Project {
             .map(|(name, key)| (name.to_owned(), key.to_owned()))
             .collect();
         findings.ignore(self.unselected_paths());
+        let extension = root.below("x-muster", keys::ROOT_MUSTER, findings);
+        if let Some(extension) = &extension {
+            known.standby_labels = standby::stack_labels(extension, findings);
+        }
         let networks = networks::all(&root, &mut known, findings);
         let volumes = mounts::volumes(&root, &mut known, findings);
         for kind in [FileKind::Secret, FileKind::Config] {
@@ -138,7 +145,10 @@ impl Project {
         stack.networks = networks;
         stack.volumes = volumes;
         stack.build_secrets = crate::build::secrets(&self.root, &self.values);
-        if let Some(extension) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
+        for service in stack.services.values_mut() {
+            service.spec.labels.extend(known.standby_labels.clone());
+        }
+        if let Some(extension) = extension {
             stack.pauses_on_failure = pauses_on_failure(&extension, findings).unwrap_or_default();
             stack.context = extension.text("context", findings).map(str::to_owned);
             if extension.truth("spread", findings) == Some(true) {

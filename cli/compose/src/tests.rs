@@ -15,6 +15,7 @@ mod schedules;
 mod selection;
 mod services;
 mod stack_wide;
+mod standby;
 mod summary;
 mod typical;
 mod values;

@@ -24,6 +24,9 @@ pub(crate) enum ActionKind {
     BackUp,
     Verify,
     Restore,
+    PromoteCopy,
+    /// The same, with the confirmation that the volume's host is off.
+    PromoteCopyOfHostOff,
     StartJob,
     StopJob,
     PauseJob,
@@ -84,6 +87,12 @@ impl ActionKind {
             Self::BackUp => (Rpc::BackUpVolume, "Back up", "volume backup"),
             Self::Verify => (Rpc::VerifyVolume, "Verify", "volume verify"),
             Self::Restore => (Rpc::RestoreVolume, "Restore", "volume restore"),
+            Self::PromoteCopy => (Rpc::PromoteVolume, "Promote", "volume promote"),
+            Self::PromoteCopyOfHostOff => (
+                Rpc::PromoteVolume,
+                "Confirm that the host is off, and promote",
+                "volume promote --host-is-off",
+            ),
             Self::StartJob => (Rpc::StartJob, "Run now", "job start"),
             Self::StopJob => (Rpc::StopJob, "Stop", "job stop"),
             Self::PauseJob => (Rpc::PauseJob, "Pause", "job pause"),
@@ -111,6 +120,12 @@ impl ActionKind {
             }
             Self::Restore => {
                 "The backup replaces the volume's data, including everything written since."
+            }
+            Self::PromoteCopy => {
+                "The stack continues on its standby copy, and loses the writes that the copy lacks."
+            }
+            Self::PromoteCopyOfHostOff => {
+                "Switch the volume's host off first. If it is only cut off, it keeps taking writes, which are lost too."
             }
             Self::StartJob | Self::StopJob => "The schedule stays as it is.",
             Self::PauseJob => "A run that is in progress continues.",

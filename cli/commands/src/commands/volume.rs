@@ -16,10 +16,12 @@ pub mod inspect;
 pub mod ls;
 pub mod operation;
 pub mod progress;
+pub mod promote;
 pub mod prune;
 pub mod recover;
 pub mod replace;
 pub mod rm;
+pub mod standby;
 pub mod update;
 
 use clap::Subcommand;
@@ -45,6 +47,7 @@ pub enum Command {
     #[command(visible_alias = "list")]
     Ls(ls::Args),
     Move(operation::MoveArgs),
+    Promote(promote::Args),
     Prune(prune::Args),
     Recover(recover::Args),
     Reset(replace::ResetArgs),
@@ -69,6 +72,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Import(args) => import::run(args, context).await,
         Command::Inspect(args) => inspect::run(args, context).await,
         Command::Ls(args) => ls::run(args, context).await,
+        Command::Promote(args) => promote::run(args, context).await,
         Command::Prune(args) => prune::run(args, context).await,
         Command::Recover(args) => recover::run(args, context).await,
         Command::Reset(args) => replace::reset(args, context).await,

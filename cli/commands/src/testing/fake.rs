@@ -9,6 +9,7 @@ mod events;
 mod images;
 mod local;
 mod stacks;
+mod volumes;
 
 use std::{
     collections::VecDeque,
@@ -24,6 +25,7 @@ use muster_proto::{
         containers_server::ContainersServer, control_server::ControlServer,
         doctor_server::DoctorServer, events_server::EventsServer, images_server::ImagesServer,
         local_server::LocalServer, routes_server::RoutesServer, stacks_server::StacksServer,
+        volumes_server::VolumesServer,
     },
 };
 use muster_types::lock::MutexExt;
@@ -120,6 +122,9 @@ pub(crate) struct DaemonState {
     pub(crate) files_created: Vec<v1::CreateFileRequest>,
     pub(crate) files_updated: Vec<v1::UpdateFileRequest>,
     pub(crate) files_removed: Vec<String>,
+    /// The lists of volumes, for each request in turn. The last one stays.
+    pub(crate) volumes: VecDeque<Vec<v1::Volume>>,
+    pub(crate) promotions: Vec<v1::PromoteVolumeRequest>,
     pub(crate) logins: Vec<v1::StoredLogin>,
     pub(crate) problems: v1::ListProblemsResponse,
     pub(crate) losses: Vec<v1::HostLoss>,
@@ -256,6 +261,7 @@ fn serve(
             .add_service(EventsServer::new(fake.clone()))
             .add_service(ImagesServer::new(fake.clone()))
             .add_service(StacksServer::new(fake.clone()))
+            .add_service(VolumesServer::new(fake.clone()))
             .add_service(DoctorServer::new(fake.clone()))
             .add_service(EmptyResponses::<AccessServer<()>>::to(&["GetAccess"]))
             .add_service(EmptyResponses::<ClusterImagesServer<()>>::to(&[

@@ -20,6 +20,7 @@ mod sealed;
 mod showing;
 mod stack_tasks;
 mod stacks;
+mod standby;
 mod status;
 mod typed;
 mod usage;

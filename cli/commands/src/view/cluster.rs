@@ -44,7 +44,7 @@ impl TryFrom<v1::GetClusterResponse> for ClusterSummary {
 #[must_use]
 pub fn cluster(cluster: &ClusterSummary) -> Value {
     let spec = &cluster.spec;
-    json!({
+    let mut shown = json!({
         "ID": cluster.id,
         "Version": {"Index": cluster.version},
         "CreatedAt": cluster.created_at.to_string(),
@@ -75,5 +75,9 @@ pub fn cluster(cluster: &ClusterSummary) -> Value {
         "Nodes": cluster.nodes,
         "Services": cluster.services,
         "TasksRunning": cluster.tasks_running,
-    })
+    });
+    if let Some(max_loss) = spec.standby_max_loss {
+        shown["Spec"]["Standby"] = json!({"MaxLoss": nanos(max_loss)});
+    }
+    shown
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use muster_types::{
     backup,
     mount::{BindOptions, MountSource, VolumeOptions},
+    standby,
     volume::{SCOPE_LABEL, SCOPE_SHARED, scope_label},
 };
 
@@ -95,6 +96,10 @@ fn replace_mounts(
                 spec.labels
                     .insert(backup::label(volume.path, setting), value);
             }
+        }
+        if let Some(value) = spec.labels.remove(&standby::volume_label(volume.name)) {
+            spec.labels
+                .insert(standby::volume_label(volume.path), value);
         }
         mount.source = MountSource::Bind {
             path: volume.path.to_owned(),

@@ -23,7 +23,19 @@ pub(super) const ROOT: Keys = &[
     ),
 ];
 
-pub(super) const ROOT_MUSTER: Keys = &[("context", Read), ("on_failure", Read), ("spread", Read)];
+pub(super) const ROOT_MUSTER: Keys = &[
+    ("context", Read),
+    ("on_failure", Read),
+    ("spread", Read),
+    ("standby", Read),
+];
+
+pub(super) const STANDBY: Keys = &[
+    ("max_loss", Read),
+    ("every", Read),
+    ("after", Read),
+    ("max_pause", Read),
+];
 
 pub(super) const SERVICE_MUSTER: Keys = &[
     ("routes", Read),
@@ -278,7 +290,7 @@ pub(super) const VOLUME: Keys = &[
     ("x-muster", Read),
 ];
 
-pub(super) const VOLUME_MUSTER: Keys = &[("scope", Read), ("backup", Read)];
+pub(super) const VOLUME_MUSTER: Keys = &[("scope", Read), ("backup", Read), ("standby", Read)];
 
 pub(super) const BACKUP: Keys = &[
     ("store", Read),

@@ -10,7 +10,7 @@ use muster_types::{
     volume::{SCOPE_LABEL, SCOPES, scope_label},
 };
 
-use super::{DeclaredObjects, backups::VolumeBackup, fields::FieldReader, files, keys};
+use super::{DeclaredObjects, backups::VolumeBackup, fields::FieldReader, files, keys, standby};
 use crate::{
     Dialect,
     finding::{Findings, Location},
@@ -25,6 +25,8 @@ pub(super) struct VolumeDefinition {
     /// Name on the nodes.
     name: String,
     options: VolumeOptions,
+    /// The label by which a service that mounts the volume leaves it out of the standby copy.
+    standby_label: Option<(String, String)>,
 }
 
 /// Reads the volumes at the top level.
@@ -61,6 +63,9 @@ pub(super) fn volumes(
                 .as_ref()
                 .and_then(|extension| super::backups::read(extension, &name, findings)),
         );
+        let standby_label = extension
+            .as_ref()
+            .and_then(|extension| standby::volume_label(extension, &name, known, findings));
         let scope = extension.and_then(|extension| scope(&extension, findings));
         options
             .labels
@@ -68,6 +73,7 @@ pub(super) fn volumes(
         let volume = VolumeDefinition {
             name: name.clone(),
             options,
+            standby_label,
         };
         known.volumes.insert(key.to_owned(), volume);
         volumes.insert(key.to_owned(), StackVolume { name, is_external });
@@ -114,7 +120,7 @@ fn no_options(fields: &FieldReader<'_>, findings: &mut Findings) {
     }
 }
 
-/// What `x-muster` of a service's bind mounts says.
+/// What `x-muster` of a service's bind mounts says, and the labels that its volumes give it.
 #[derive(Debug, Default)]
 pub(super) struct BindSettings {
     /// For the service.
@@ -197,7 +203,10 @@ fn read_mount(
             return reject("source is missing; name the path on the nodes".to_owned());
         }
         (Some("volume"), Some(name)) => match known.volumes.get(name) {
-            Some(volume) => of_volume(volume, &fields, findings),
+            Some(volume) => {
+                settings.labels.extend(volume.standby_label.clone());
+                of_volume(volume, &fields, findings)
+            }
             None => return reject(unknown(name, known)),
         },
         (Some("volume"), None) => of_volume(&VolumeDefinition::default(), &fields, findings),
@@ -229,6 +238,8 @@ fn read_mount(
             settings
                 .labels
                 .extend(scope.map(|scope| (scope_label(path), scope.to_owned())));
+            let standby_label = standby::volume_label(&extension, path, known, findings);
+            settings.labels.extend(standby_label);
             settings.backups.extend(super::backups::read(
                 &extension,
                 &plain_path(path),
@@ -255,7 +266,9 @@ fn of_volume(
     mount: &FieldReader<'_>,
     findings: &mut Findings,
 ) -> MountSource {
-    let VolumeDefinition { name, mut options } = volume.clone();
+    let VolumeDefinition {
+        name, mut options, ..
+    } = volume.clone();
     if let Some(volume_fields) = mount.below("volume", keys::MOUNT_VOLUME, findings) {
         options.no_copy = volume_fields.truth("nocopy", findings) == Some(true);
         options

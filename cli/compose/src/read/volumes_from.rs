@@ -8,6 +8,7 @@ use muster_types::{
     parse::QuotedInput,
     project::VolumeSource,
     service::ServiceSpec,
+    standby,
     volume::scope_label,
 };
 
@@ -128,6 +129,11 @@ fn inherit(stack: &mut Stack, key: &str, entry: &SourceEntry<'_>, findings: &mut
             && let Some(scope) = source.labels.get(&label)
         {
             spec.labels.entry(label).or_insert_with(|| scope.clone());
+        }
+        if let Some(label) = mount.data_source().map(standby::volume_label)
+            && let Some(value) = source.labels.get(&label)
+        {
+            spec.labels.entry(label).or_insert_with(|| value.clone());
         }
         let mut project_mounts = stack.project_mounts.iter();
         let original = project_mounts

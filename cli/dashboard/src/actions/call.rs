@@ -1,7 +1,10 @@
 //! The request behind a button. The same value is planned and then sent.
 
 use muster_cli::{
-    commands::service::update::PreparedUpdate, connect::Daemon, error::Error, view::ServiceView,
+    commands::{service::update::PreparedUpdate, volume::standby::PromotionPlan},
+    connect::Daemon,
+    error::Error,
+    view::ServiceView,
 };
 use muster_proto::v1;
 use muster_types::service::Mode;
@@ -17,6 +20,7 @@ pub(super) enum ActionCall {
     BackUp(v1::BackUpVolumeRequest),
     Verify(v1::VerifyVolumeRequest),
     Restore(v1::RestoreVolumeRequest),
+    PromoteCopy(Box<PromotionPlan>, v1::PromoteVolumeRequest),
     Job(JobVerb, v1::JobRequest),
 }
 
@@ -105,6 +109,16 @@ impl ActionCall {
                 backup_id: request.backup.clone(),
                 ..Default::default()
             }),
+            ActionKind::PromoteCopy | ActionKind::PromoteCopyOfHostOff => {
+                let volumes = daemon.list_volumes(Vec::new(), false).await?;
+                let promotion = PromotionPlan::of(&name, &volumes)?;
+                let request = v1::PromoteVolumeRequest {
+                    name,
+                    standby_id: promotion.standby.id.clone(),
+                    is_host_off: kind == ActionKind::PromoteCopyOfHostOff,
+                };
+                Self::PromoteCopy(Box::new(promotion), request)
+            }
             ActionKind::StartJob => job(JobVerb::Start),
             ActionKind::StopJob => job(JobVerb::Stop),
             ActionKind::PauseJob => job(JobVerb::Pause),
@@ -177,6 +191,10 @@ impl ActionCall {
                 "restore",
                 volumes.restore_volume(request).await?.into_inner().warnings,
             ),
+            Self::PromoteCopy(_, request) => {
+                volumes.promote_volume(request).await?;
+                ("promotion", Vec::new())
+            }
             Self::Job(verb, request) => {
                 let (response, result) = match verb {
                     JobVerb::Start => (jobs.start_job(request).await, "has a new run"),

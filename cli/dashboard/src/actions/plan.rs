@@ -97,6 +97,11 @@ pub(super) async fn of(daemon: &Daemon, call: &ActionCall) -> Result<ActionPlan,
             )]))
         }
         ActionCall::Restore(request) => of_restore(daemon, request).await,
+        ActionCall::PromoteCopy(promotion, request) => Ok(ActionPlan {
+            // The lines have the copy's age, which grows while the user reads them.
+            essence: request.standby_id.clone(),
+            ..ActionPlan::new(promotion.lines())
+        }),
         ActionCall::Job(verb, request) => of_job(daemon, *verb, request).await,
     }
 }

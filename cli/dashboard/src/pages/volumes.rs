@@ -1,4 +1,4 @@
-//! The dashboard's list of volumes with the state of their backups, and the page of one volume.
+//! The dashboard's list of volumes with the state of their backups and standby copies, and the page of one volume.
 //!
 //! [`crate::pages`] calls this module each time a tab of the browser is rendered. The cluster's overview has no
 //! volumes, so they are requested through [`View::load`]. Sizes and the contents of a store are expensive to get. They
@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use maud::{Markup, html};
 use muster_cli::{
-    commands::volume::{self, backups},
+    commands::volume::{self, backups, standby},
     connect::Daemon,
     error::Error,
 };
@@ -98,6 +98,22 @@ fn backup_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
     (tone, backups::age(Some(backup), view.now))
 }
 
+fn standby_state(volume: &v1::Volume) -> (Tone, String) {
+    let Some(status) = &volume.standby else {
+        return (Tone::Idle, "none".to_owned());
+    };
+    let tone = if status.is_promoting {
+        Tone::Busy
+    } else if status.is_behind || !status.failure.is_empty() {
+        Tone::Bad
+    } else if status.age_ms.is_none() {
+        Tone::Busy
+    } else {
+        Tone::Good
+    };
+    (tone, standby::summary(status))
+}
+
 fn verification_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
     let backup = volume.backup.as_ref();
     let Some(verification) = backup.and_then(|backup| backup.verification.as_ref()) else {
@@ -127,6 +143,19 @@ fn backup_button(view: &View<'_>, volume: &v1::Volume) -> Markup {
     html! { @if !volume.id.is_empty() { (button(view, ActionKind::BackUp, &volume.name, 0)) } }
 }
 
+/// Renders the button that promotes the standby copy, if the volume's node is lost.
+fn promote_button(view: &View<'_>, volume: &v1::Volume) -> Markup {
+    let Some(status) = &volume.standby else {
+        return Markup::default();
+    };
+    let kind = if standby::needs_host_off(status) {
+        ActionKind::PromoteCopyOfHostOff
+    } else {
+        ActionKind::PromoteCopy
+    };
+    html! { @if status.can_promote && !status.is_promoting { (button(view, kind, &volume.name, 0)) } }
+}
+
 /// Renders the list of all volumes.
 pub(super) fn list(view: &View<'_>) -> Markup {
     let sizes = load_sizes(view, Vec::new());
@@ -139,11 +168,15 @@ pub(super) fn list(view: &View<'_>) -> Markup {
     }
 }
 
+/// Position of the column of standby copies. The table has it only if a volume has a standby.
+const STANDBY_COLUMN: usize = 5;
+
 fn volumes_table(view: &View<'_>, volumes: &[v1::Volume], sizes: &Loaded<VolumeSizes>) -> Markup {
-    let rows = volumes
+    let mut rows: Vec<_> = volumes
         .iter()
-        .map(|volume| volume_row(view, volume, volume_size(sizes, volume)));
-    let columns = [
+        .map(|volume| volume_row(view, volume, volume_size(sizes, volume)))
+        .collect();
+    let mut columns = vec![
         "Name",
         "Status",
         "Node",
@@ -154,12 +187,18 @@ fn volumes_table(view: &View<'_>, volumes: &[v1::Volume], sizes: &Loaded<VolumeS
         "Next backup",
         "",
     ];
+    if volumes.iter().any(|volume| volume.standby.is_some()) {
+        columns.insert(STANDBY_COLUMN, "Standby");
+        for (row, volume) in rows.iter_mut().zip(volumes) {
+            row.insert(STANDBY_COLUMN, Cell::status(standby_state(volume)));
+        }
+    }
     table(
         view,
         "All volumes",
         &columns,
         "No volumes yet. A service creates one when it first mounts it.",
-        rows.collect(),
+        rows,
     )
 }
 
@@ -173,7 +212,10 @@ fn volume_row<'a>(view: &View<'_>, volume: &'a v1::Volume, size: Option<f32>) ->
         Cell::status(backup_state(view, volume)),
         Cell::status(verification_state(view, volume)),
         Cell::Time(volume.backup.as_ref().and_then(|backup| backup.next_at)),
-        Cell::Custom(0, backup_button(view, volume)),
+        Cell::Custom(
+            0,
+            html! { (promote_button(view, volume)) (backup_button(view, volume)) },
+        ),
     ]
 }
 
@@ -192,6 +234,7 @@ pub(super) fn detail(view: &View<'_>, name: &str) -> Option<Markup> {
     let backup_status = volume.backup.clone().unwrap_or_default();
     let facts = volume_facts(view, volume, &backup_status, volume_size(&sizes, volume));
     let actions = html! {
+        (promote_button(view, volume))
         (backup_button(view, volume))
         @if backup_status.succeeded_at.is_some() { (button(view, ActionKind::Verify, name, 0)) }
     };
@@ -221,11 +264,28 @@ fn volume_facts(
     let services = html! {
         @for service in &volume.services { div { (parts::link("services", service)) } }
     };
+    let standby_copy = html! {
+        @if let Some(status) = &volume.standby {
+            (parts::status(standby_state(volume)))
+            @if !status.failure.is_empty() { p.bad { (parts::sentence(&status.failure)) } }
+        }
+    };
+    let failover = html! {
+        @if let Some(status) = &volume.standby { (parts::message(&standby::failover(status))) }
+    };
+    let lost_period = html! {
+        @if let Some(period) = &volume.lost_period {
+            (parts::time(period.from)) " to " (parts::time(period.until)) ", on " (period.node_name)
+        }
+    };
     parts::facts(&[
         ("Last operation", last_operation),
         ("Node", parts::link("nodes", &volume.node_name)),
         ("Size", size),
         ("Services", services),
+        ("Standby", standby_copy),
+        ("Failover", failover),
+        ("Lost period", lost_period),
         ("Last backup", parts::status(backup_state(view, volume))),
         ("Verified", parts::status(verification_state(view, volume))),
         ("Store", html! { (backup_status.store) }),

@@ -109,6 +109,12 @@ fn pretty(cluster: &ClusterSummary) -> Lines {
             "required"
         },
     );
+    if let Some(max_loss) = spec.standby_max_loss {
+        lines.under(
+            "Standby",
+            format_args!("loses at most {}", show::duration(max_loss)),
+        );
+    }
     lines.under(
         "No new privileges",
         if spec.no_new_privileges { "on" } else { "off" },

@@ -12,6 +12,8 @@ use muster_types::{
     practice::Requirement,
     problem::ProblemCause,
     resources::PIDS_MAX,
+    show,
+    standby::StandbySettings,
     validate,
 };
 use tokio::time::{Instant, sleep};
@@ -48,6 +50,7 @@ const DISCARD_CONDITION: &str = "the lines that have not reached the log sink ma
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster cluster update --lease 10s --keep-for 2m
+  muster cluster update --standby 2m
   muster cluster update --acme-email ops@example.com
   muster cluster update --default-memory-limit 512m --default-pids-limit 1024
   muster cluster update --task-history-limit 2 --cert-expiry 720h
@@ -125,6 +128,14 @@ pub struct Args {
     /// Once the cluster has a store, each volume without a schedule gets a daily backup in both cases.
     #[arg(long, value_name = "CHOICE", hide_possible_values = true)]
     pub backups: Option<BackupRequirement>,
+    /// Keep a copy of each stack's volumes on a second node, and fail over if that loses at most this
+    /// time of writes; or off (default)
+    ///
+    /// The failover begins when a host has been down for 60s. A host that reaches neither the leader
+    /// nor its standby freezes those stacks shortly before that. The value must be at least 90s. The
+    /// keys below x-muster.standby of a stack take precedence.
+    #[arg(long, value_name = "MAX_LOSS", value_parser = StandbyDefault::parse)]
+    pub standby: Option<StandbyDefault>,
     /// Port at which managers accept tokens over TLS, or none (default)
     #[arg(long, value_name = "PORT", value_parser = access_port)]
     pub access_port: Option<u16>,
@@ -175,6 +186,31 @@ pub struct PracticeList(BTreeSet<Requirement>);
 impl PracticeList {
     fn parse(text: &str) -> Result<Self, parse::ParseError> {
         parse::practices(text).map(Self)
+    }
+}
+
+/// The value of `--standby`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StandbyDefault {
+    /// `None` turns it off.
+    max_loss: Option<Duration>,
+}
+
+impl StandbyDefault {
+    fn parse(text: &str) -> Result<Self, String> {
+        // The other settings of this command are turned off with `none`.
+        if ["off", "none"].contains(&text) {
+            return Ok(Self { max_loss: None });
+        }
+        let max_loss = parse::duration(text).map_err(|error| format!("{error}, or off"))?;
+        let settings = StandbySettings {
+            max_loss: Some(max_loss),
+            ..StandbySettings::default()
+        };
+        settings.check()?;
+        Ok(Self {
+            max_loss: Some(max_loss),
+        })
     }
 }
 
@@ -256,9 +292,42 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             unlock_key::print_instructions(&key, context)?;
         }
     }
+    if let Some(standby) = args.standby {
+        confirm_standby(standby, &daemon, context).await?;
+    }
     if let Some(sink) = args.log_sink.as_deref().filter(|sink| *sink != "none") {
         confirm_sink(&daemon, context).await?;
         context.out.note(sink_success(sink));
+    }
+    Ok(())
+}
+
+/// Fails if the cluster has not kept the setting, as a leader of version 0.3 does not. Otherwise says what follows.
+async fn confirm_standby(
+    standby: StandbyDefault,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let cluster = daemon.cluster().await?;
+    if cluster.spec.standby_max_loss.is_some() != standby.max_loss.is_some() {
+        return Err(Error::Failed(
+            "the cluster has not kept --standby; upgrade all managers, and try again".to_owned(),
+        ));
+    }
+    if standby.max_loss.is_none() {
+        context
+            .out
+            .note("only stacks with x-muster.standby keep their copies");
+    } else if cluster.nodes < 2 {
+        context.out.warn(&[
+            "the cluster has no second node for the copies; add one with `muster join-token manager`".to_owned(),
+        ]);
+    } else {
+        context.out.note(format_args!(
+            "each stack gets a copy on a second node, and freezes if its host is isolated for about {}; \
+             `muster volume ls` shows the copies",
+            show::duration(StandbySettings::default().after)
+        ));
     }
     Ok(())
 }
@@ -331,6 +400,7 @@ impl Args {
             || self.address_pool_mask_length.is_some()
             || self.require.is_some()
             || self.backups.is_some()
+            || self.standby.is_some()
     }
 
     /// Returns the settings with the given flags applied.
@@ -357,6 +427,9 @@ impl Args {
             are_backups_optional: self.backups.map_or(before.are_backups_optional, |choice| {
                 choice == BackupRequirement::Optional
             }),
+            standby_max_loss: self
+                .standby
+                .map_or(before.standby_max_loss, |standby| standby.max_loss),
             as_written: before.as_written,
             no_new_privileges: self
                 .default_no_new_privileges

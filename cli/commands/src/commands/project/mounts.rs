@@ -25,6 +25,7 @@ use muster_types::{
     project::{FILES_LABEL, SOURCE_LABEL, source_label},
     service::ServiceSpec,
     show::shell_word,
+    standby,
     volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE, scope_label},
 };
 
@@ -102,6 +103,16 @@ pub(super) fn place(
             let message = format!(
                 "{} is outside of the project, and becomes a volume of this stack alone; to share it with other \
                  projects, write its absolute path on a node",
+                mount.source
+            );
+            findings.warning(mount.at, &volumes_key(mount), one_line(&message));
+        }
+    }
+    for mount in &active_mounts {
+        if placer.declines_standby_of_a_part(mount) {
+            let message = format!(
+                "standby: false has no effect on {}, because it is inside of another mounted directory; write the key \
+                 at the mount of that directory, or use a named volume",
                 mount.source
             );
             findings.warning(mount.at, &volumes_key(mount), one_line(&message));
@@ -393,7 +404,12 @@ impl MountPlacer<'_> {
             Some((root, homed)) => {
                 self.mount_home(root, homed, &mount.path, original.clone(), spec)
             }
-            None => self.add_archive(&mount.path, FileLayout::Tree, &mount.target, spec),
+            None => {
+                // An archive is no data, so no standby copies it.
+                spec.labels
+                    .remove(&standby::volume_label(&mount.path.to_string_lossy()));
+                self.add_archive(&mount.path, FileLayout::Tree, &mount.target, spec);
+            }
         }
 
         let Some(service) = self.finder.stack.services.get(&mount.service) else {
@@ -473,7 +489,26 @@ impl MountPlacer<'_> {
                 spec.labels.insert(backup::label(name, key), value);
             }
         }
+        // A standby copies a home as a whole, so only the mount of its root can leave it out.
+        let standby_value = spec
+            .labels
+            .remove(&standby::volume_label(&path.to_string_lossy()));
+        if let Some(value) = standby_value
+            && subpath.is_none()
+            && let Some(name) = mount.data_source()
+        {
+            spec.labels.insert(standby::volume_label(name), value);
+        }
         spec.task.container.mounts.push(mount);
+    }
+
+    /// Returns whether the mount has `standby: false`, but is only a part of the data in a home.
+    fn declines_standby_of_a_part(&self, mount: &ProjectMount) -> bool {
+        let service = self.finder.stack.services.get(&mount.service);
+        let source = mount.path.to_string_lossy();
+        service.is_some_and(|service| service.spec.declines_standby_of(&source))
+            && !self.homes.contains_key(&mount.path)
+            && nearest(&self.homes, &mount.path).is_some()
     }
 
     /// Gives the service the archive of the source at `root`, if that has one.

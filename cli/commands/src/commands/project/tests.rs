@@ -591,3 +591,43 @@ fn compose_keeps_running_while_a_container_would_be_cut_off() {
         );
     }
 }
+
+#[test]
+fn standby_false_follows_a_source_to_its_home_but_never_leaves_out_the_data_around_it() {
+    let checkout = Checkout::with("cache/ data/tmp/");
+    let file = checkout.dir().join("compose.yml");
+    let text = "
+services:
+  web:
+    image: 'app:1'
+    volumes:
+      - {type: bind, source: ./cache, target: /cache, x-muster: {standby: false}}
+      - {type: bind, source: ./data, target: /data}
+      - {type: bind, source: ./data/tmp, target: /scratch, x-muster: {standby: false}}
+";
+    fs::write(&file, text).unwrap();
+    let flags = ProjectFlags {
+        file: vec![file],
+        project_name: Some("shop".to_owned()),
+        ..ProjectFlags::default()
+    };
+    let mut findings = Findings::default();
+    let project = flags.load(&ProcessEnvironment, &mut findings).unwrap();
+    let mut stack = project.stack("shop", &mut findings);
+    mounts::place(
+        &mut stack,
+        &project.origin,
+        &ClusterView::default(),
+        &mut findings,
+    );
+
+    let spec = &stack.services["web"].spec;
+    assert!(spec.declines_standby_of("shop_project.cache"));
+    assert!(!spec.declines_standby_of("shop_project.data"));
+    let warnings = findings.list();
+    let is_about_part = |text: &str| text.starts_with("standby: false has no effect on ./data/tmp");
+    assert!(
+        warnings.iter().any(|finding| is_about_part(&finding.text)),
+        "{warnings:?}"
+    );
+}

@@ -6,7 +6,7 @@ use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 use serde_json::{Value, json};
 
-use super::{backups, format_size, is_pinned, progress, scope, size_bytes, state};
+use super::{backups, format_size, is_pinned, progress, scope, size_bytes, standby, state};
 use crate::{
     context::{BatchOutcome, Context},
     error::Error,
@@ -69,6 +69,34 @@ fn volume_json(volume: &v1::Volume) -> Value {
         "Copies": volume.copies.iter().map(copy_json).collect::<Vec<_>>(),
         "Backup": volume.backup.as_ref().map(backup_json),
         "Operation": volume.operation.as_ref().map(operation_json),
+        "Standby": volume.standby.as_ref().map(standby_json),
+        "LostPeriod": volume.lost_period.as_ref().map(lost_period_json),
+    })
+}
+
+fn standby_json(status: &v1::StandbyStatus) -> Value {
+    json!({
+        "ID": status.id,
+        "Node": status.node_name,
+        "NodeID": status.node_id,
+        "Volumes": status.volumes,
+        "AgeMs": status.age_ms,
+        "MaxLossMs": status.max_loss_ms,
+        "Behind": status.is_behind,
+        "Error": non_empty(&status.failure),
+        "CanPromote": status.can_promote,
+        "Promoting": status.is_promoting,
+        "LossMinMs": status.can_promote.then_some(status.loss_min_ms),
+        "LossMaxMs": status.can_promote.then_some(status.loss_max_ms),
+        "FenceRemainingMs": status.fence_remaining_ms,
+    })
+}
+
+fn lost_period_json(period: &v1::LostPeriod) -> Value {
+    json!({
+        "Node": period.node_name,
+        "From": format_time(period.from),
+        "Until": format_time(period.until),
     })
 }
 
@@ -157,6 +185,20 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
         .top("Problem", &volume.problem);
     if let Some(operation) = &volume.operation {
         lines.top("Operation", progress::describe(operation));
+    }
+    if let Some(status) = &volume.standby {
+        lines
+            .top("Standby", standby::summary(status))
+            .under("Volumes", status.volumes.join(", "))
+            .under("Failover", standby::failover(status))
+            .under("Error", &status.failure);
+    }
+    if let Some(period) = &volume.lost_period {
+        lines
+            .heading("Lost period")
+            .under("Node", &period.node_name)
+            .under("From", format_time(period.from))
+            .under("Until", format_time(period.until));
     }
     if let Some(backup) = &volume.backup {
         add_backup_lines(&mut lines, backup, now);

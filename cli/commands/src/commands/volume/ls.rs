@@ -7,7 +7,8 @@ use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 
 use super::{
-    STATE_NAMES, backups, format_size, former, is_pinned, progress, scope, size_bytes, state,
+    STATE_NAMES, backups, format_size, former, is_pinned, progress, scope, size_bytes, standby,
+    state,
 };
 use crate::{
     context::Context,
@@ -25,7 +26,8 @@ use crate::{
 /// A pinned volume (scope cluster) has its data on one node, where its tasks run. Any other (scope
 /// node) has separate data on each node. The size is - while its node is down, and until a large volume
 /// has been measured once. BACKUP is the age of the last complete backup, and VERIFIED says when
-/// a restore last worked, and how long it took.
+/// a restore last worked, and how long it took. Once a volume has a standby, STANDBY shows the
+/// node and the age of each copy.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume ls
@@ -61,7 +63,11 @@ const COLUMNS: &[Column] = &[
     Column::on_request("Stack", "STACK"),
     Column::on_request("Labels", "LABELS"),
     Column::on_request("CreatedAt", "CREATED AT"),
+    // The default table has it only if a volume has a standby.
+    Column::on_request("Standby", STANDBY_TITLE),
 ];
+
+const STANDBY_TITLE: &str = "STANDBY";
 
 /// Position of the scope in [`COLUMNS`].
 const SCOPE_COLUMN: usize = 1;
@@ -93,11 +99,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 fn table(volumes: &[v1::Volume], now: Timestamp) -> Vec<Vec<String>> {
     let mut titles = list::titles(COLUMNS);
     titles[SCOPE_COLUMN] = "PINNED".to_owned();
-    let mut table = vec![list::in_table(COLUMNS, titles)];
+    let has_standbys = volumes.iter().any(|volume| volume.standby.is_some());
+    let mut titles = list::in_table(COLUMNS, titles);
+    if has_standbys {
+        titles.push(STANDBY_TITLE.to_owned());
+    }
+    let mut table = vec![titles];
     for volume in volumes {
         let mut cells = row(volume, now);
         cells[SCOPE_COLUMN] = if is_pinned(volume) { "yes" } else { "no" }.to_owned();
-        table.push(list::in_table(COLUMNS, cells));
+        let mut cells = list::in_table(COLUMNS, cells);
+        if has_standbys {
+            cells.push(standby_cell(volume));
+        }
+        table.push(cells);
     }
     table
 }
@@ -198,7 +213,15 @@ fn row(volume: &v1::Volume, now: Timestamp) -> Vec<String> {
         volume.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         labels(&volume.labels),
         created_at,
+        standby_cell(volume),
     ]
+}
+
+fn standby_cell(volume: &v1::Volume) -> String {
+    volume
+        .standby
+        .as_ref()
+        .map_or_else(|| "-".to_owned(), standby::summary)
 }
 
 /// Returns the node of a pinned volume. For any other volume, returns all nodes that have a copy.

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between two lines about the same step if the output is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait, after an operation is done, for the tasks that it has stopped to be ready again.
-const START_TIMEOUT: Duration = Duration::from_mins(2);
+pub(super) const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct WaitFlags {

@@ -35,7 +35,7 @@ use muster_types::{
     rollout::UpdateConfig,
     runs::labels::{HOOK, SCHEDULE},
     service::{IMAGE_LABEL, MAY_STOP_LABEL, Mode, STACK_LABEL, ServiceSpec},
-    show,
+    show, standby,
     task::TaskSpec,
     volume::SCOPE_LABEL,
 };
@@ -63,6 +63,7 @@ const KEYS_OF_LABELS: &[(&str, &str)] = &[
     (EXPOSE_LABEL, "expose"),
     (MAY_STOP_LABEL, "x-muster.may_stop"),
     (SPREAD_LABEL, "x-muster.spread"),
+    (standby::LABEL, "x-muster.standby"),
     (STOPPED_LABEL, "stop by `muster stop`"),
     (VOLUMES_FROM_LABEL, "volumes_from"),
 ];
@@ -630,6 +631,12 @@ fn key_of_label(label: &str) -> Option<String> {
     }
     if let Some(path) = label.strip_prefix(&format!("{SCOPE_LABEL}.")) {
         return Some(format!("x-muster.scope of {path}"));
+    }
+    if let Some(key) = label.strip_prefix(&standby::label("")) {
+        return Some(match key.strip_prefix(standby::VOLUME_KEY_PREFIX) {
+            Some(volume) => format!("x-muster.standby of {volume}"),
+            None => format!("x-muster.standby.{key}"),
+        });
     }
     if let Some(volume_and_key) = label.strip_prefix(backup::LABEL_PREFIX) {
         for key in backup::LABEL_KEYS {

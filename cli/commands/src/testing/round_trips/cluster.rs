@@ -150,6 +150,7 @@ fn only_named_settings_are_changed() {
         keep_for_ms: Some(30_000),
         must_survive_host_loss: Some(false),
         are_backups_optional: Some(false),
+        standby_max_loss_ms: Some(0),
         lease_ms: 10_000,
         default_memory_limit_bytes: 0,
         default_pids_limit: 64,
