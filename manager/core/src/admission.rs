@@ -10,6 +10,7 @@ pub mod change;
 pub mod emptied_variables;
 pub mod losses;
 pub mod privileges;
+pub mod standbys;
 pub mod writers;
 
 use muster_types::{
@@ -67,6 +68,9 @@ pub enum Denial {
          keep one replica, or give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH} if it does not need that data"
     )]
     KeptForOneReplica { service: String, volume: String },
+    /// `reason` is the rule that the standby settings break, with the next step.
+    #[error("service {service}: {reason}")]
+    Standby { service: String, reason: String },
     /// A sentence about a practice that the cluster requires.
     #[error("{0}")]
     Practice(String),
@@ -124,6 +128,7 @@ pub fn admit(
         }
     }
     denials.extend(writers::denials(state, change));
+    denials.extend(standbys::denials(state, change));
     if denials.is_empty() {
         Ok(())
     } else {

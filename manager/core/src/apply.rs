@@ -27,6 +27,7 @@ mod routing;
 mod run;
 mod service;
 mod stack;
+mod standby;
 mod steer;
 #[cfg(test)]
 mod tests;
@@ -177,6 +178,7 @@ pub(crate) fn forget_node(state: &mut State, at: Timestamp, node: NodeId) {
     let mut touched = TouchedObjects::default();
     network::forget_node(state, stamp, node, &mut touched);
     job::forget_node(state, node, &mut touched);
+    standby::forget_node(state, node, &mut touched);
 }
 
 fn dispatch(

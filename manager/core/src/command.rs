@@ -10,6 +10,7 @@ mod routing;
 mod runs;
 
 mod stacks;
+mod standbys;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,7 @@ pub use self::{
         BeginDeployment, HomeCommand, KnownServices, ReleaseSource, Schedule, StackCommand,
         StepEvent,
     },
+    standbys::StandbyCommand,
     volumes::VolumeCommand,
 };
 use crate::action::Action;

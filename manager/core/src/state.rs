@@ -16,6 +16,7 @@ mod requests;
 mod routing;
 pub mod snapshot;
 mod stacks;
+mod standbys;
 mod tables;
 mod task_table;
 mod volumes;
@@ -41,6 +42,7 @@ pub use self::{
         AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,
     },
     stacks::ReleasePart,
+    standbys::Standbys,
     volumes::Volumes,
 };
 use std::{
@@ -101,6 +103,7 @@ pub struct State {
     pub(crate) credentials: BTreeMap<Registry, StoredCredentials>,
     pub(crate) volumes: Arc<Volumes>,
     pub(crate) operations: Arc<Operations>,
+    pub(crate) standbys: Arc<Standbys>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) access: Arc<AccessState>,
     pub(crate) keys: Arc<KeyState>,
@@ -212,6 +215,11 @@ impl State {
         &self.operations
     }
 
+    #[must_use]
+    pub fn standbys(&self) -> &Standbys {
+        &self.standbys
+    }
+
     /// Returns whether the log has an entry of [`LOG_FORMAT`]. From then on, `apply` follows the rules of this version,
     /// and the cluster cannot go back to the previous release.
     #[must_use]
@@ -268,6 +276,10 @@ impl State {
 
     pub(crate) fn operations_mut(&mut self) -> &mut Operations {
         Arc::make_mut(&mut self.operations)
+    }
+
+    pub(crate) fn standbys_mut(&mut self) -> &mut Standbys {
+        Arc::make_mut(&mut self.standbys)
     }
 
     pub(crate) fn volumes_mut(&mut self) -> &mut Volumes {

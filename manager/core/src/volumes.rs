@@ -21,6 +21,7 @@ pub mod owners;
 mod presence;
 pub mod removal;
 pub(crate) mod sidecars;
+pub mod standbys;
 pub mod unreported;
 pub mod writers;
 

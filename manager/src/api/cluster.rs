@@ -7,7 +7,7 @@ mod trust;
 
 use std::sync::Arc;
 
-use muster_core::{command::Command, state::State};
+use muster_core::{admission, command::Command, state::State};
 use muster_proto::v1;
 use muster_raft::replica::current_call;
 use muster_types::{cluster::ClusterSpec, validate, version::Version};
@@ -68,6 +68,7 @@ impl ClusterApi {
         let pool = spec.address_pool;
         let hosts = self.handle.sessions.networking();
         let check = |state: &State| {
+            admission::standbys::check_cluster(state, &spec).map_err(Status::invalid_argument)?;
             let known = state
                 .cluster()
                 .map(|cluster| cluster.spec.address_pool.range);

@@ -17,6 +17,8 @@ pub enum LossKind {
     EmptyVolume,
     /// A volume loses its scheduled backups, or keeps fewer.
     FewerBackups,
+    /// A stack loses its standby copy, because its settings are left out.
+    NoStandby,
     /// A route lets in clients that it kept out.
     OpenRoute,
     /// A host loses the certificate that clients accept, or the means to renew it.
@@ -30,9 +32,10 @@ pub enum LossKind {
 }
 
 impl LossKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::EmptyVolume,
         Self::FewerBackups,
+        Self::NoStandby,
         Self::OpenRoute,
         Self::NoCertificate,
         Self::OldSecret,
@@ -45,6 +48,7 @@ impl LossKind {
         match self {
             Self::EmptyVolume => "empty-volume",
             Self::FewerBackups => "fewer-backups",
+            Self::NoStandby => "no-standby",
             Self::OpenRoute => "open-route",
             Self::NoCertificate => "no-certificate",
             Self::OldSecret => "old-secret",

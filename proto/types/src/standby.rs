@@ -26,6 +26,17 @@ use crate::{
     volume::Marker,
 };
 
+/// Time that the primary has to notice the expiry of its lease and to freeze its tasks.
+const FREEZE_MARGIN: Duration = Duration::from_secs(2);
+/// The clocks of two hosts may differ by one part in this many.
+const DRIFT_DIVISOR: u32 = 20;
+
+/// Returns how long a primary with this [fence](Standby::fence) serves after its last lease.
+#[must_use]
+pub fn lease_span(fence: Duration) -> Duration {
+    fence.saturating_sub(FREEZE_MARGIN + fence / DRIFT_DIVISOR)
+}
+
 /// The copy of a stack's volumes on a second node.
 ///
 /// The nodes, the volumes and the fence belong to the id, and never change. A committed round with this id therefore

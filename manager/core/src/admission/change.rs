@@ -6,6 +6,8 @@
 
 mod summary;
 
+use std::collections::BTreeSet;
+
 use muster_types::{
     file::{ContentChange, FileKind, FilePin},
     network::NetworkSpec,
@@ -17,7 +19,10 @@ use crate::{
     command::Command,
     routing::review::{self, RouteReview},
     state::State,
-    volumes::effects::{self, DataEffect},
+    volumes::{
+        effects::{self, DataEffect},
+        standbys,
+    },
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -172,6 +177,44 @@ impl Change {
         })
     }
 
+    /// Returns the specs of all services after the change.
+    pub(crate) fn resulting_specs<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = &'a ServiceSpec> {
+        let touched: BTreeSet<&str> = self
+            .touched_services()
+            .map(|one| one.name.as_str())
+            .collect();
+        let untouched = state
+            .services()
+            .map(|service| &service.spec)
+            .filter(move |spec| !touched.contains(spec.name.as_str()));
+        untouched.chain(self.services().map(|(_, after)| after))
+    }
+
+    /// Finds the standbys that end because their settings are left out. `standby: false` is consent to that.
+    fn lost_standbys(&self, state: &State) -> Vec<DataEffect> {
+        if state.standbys().is_empty() {
+            return Vec::new();
+        }
+        let before = standbys::settings(state);
+        let choices = standbys::choices(self.resulting_specs(state));
+        let mut effects = Vec::new();
+        for standby in state.standbys().iter() {
+            let stack = standby.stack.as_str();
+            if let Some(choice) = choices.get(stack)
+                && before.contains_key(stack)
+                && choice.is_on.is_none()
+                && choice.resolve(standbys::cluster_max_loss(state)).is_none()
+                && let Some(volume) = standby.volumes.keys().next()
+            {
+                effects.push(DataEffect::LosesStandby(volume.clone()));
+            }
+        }
+        effects
+    }
+
     /// A rollback may close routes, so it gets no errors. It needs consent to open them.
     #[must_use]
     pub fn route_review(&self, state: &State) -> RouteReview {
@@ -202,7 +245,9 @@ impl Change {
             .filter_map(|(before, after)| Some((before?, after)))
             .unzip();
         if !before.is_empty() {
-            return effects::of_change(state, &before, &after, self.is_rollback);
+            let mut effects = effects::of_change(state, &before, &after, self.is_rollback);
+            effects.extend(self.lost_standbys(state));
+            return effects;
         }
         // A new service has no earlier data. Swarm has placed the volumes of an imported one.
         let created = self.services().map(|(_, after)| after);

@@ -131,6 +131,7 @@ fn kind_of<'a>(
         DataEffect::LosesBackups(volume)
         | DataEffect::LacksBackupsOf { volume, .. }
         | DataEffect::KeepsFewerBackups { volume, .. } => Some((LossKind::FewerBackups, volume)),
+        DataEffect::LosesStandby(volume) => Some((LossKind::NoStandby, volume)),
         // An admin has made the store read-only, and the change does not alter that.
         DataEffect::ReadOnlyStore { .. } | DataEffect::ProjectStartsEmpty { .. } => None,
     }

@@ -347,6 +347,7 @@ pub(super) fn remove(
     super::volume::stop_awaiting(state, id, touched);
     network::forget_node(state, stamp, id, touched);
     job::forget_node(state, id, touched);
+    super::standby::forget_node(state, id, touched);
     touched.nodes.insert(id);
     Ok(stamp.version())
 }

@@ -27,7 +27,10 @@ use crate::{
         LeftCopy, OperationFailure, OperationKind, OperationSpec, OperationStep, State, StepOutput,
         VolumeDrain, VolumeOperation,
     },
-    volumes::operations::{dumps, moves, returns, verification},
+    volumes::{
+        operations::{dumps, moves, returns, verification},
+        standbys,
+    },
 };
 
 /// Number of finished operations that clients and nodes can still look up.
@@ -335,6 +338,7 @@ fn replace_volumes(
     if target.is_none() {
         return;
     }
+    let standby = standbys::of_move(state, operation).cloned();
     for ((name, marker), index) in operation
         .spec
         .volumes
@@ -366,12 +370,16 @@ fn replace_volumes(
             next.unknown_generations.clear();
             state.volumes_mut().accept(name);
         }
+        let upload = match &standby {
+            Some(standby) if standby.volumes.contains_key(name) => standby.id.upload(),
+            Some(_) | None => UploadId::from_bits(bits),
+        };
         volume::replace(
             state,
             stamp,
             next,
             target,
-            ExpectedContent::Imported(UploadId::from_bits(bits)),
+            ExpectedContent::Imported(upload),
             touched,
         );
     }

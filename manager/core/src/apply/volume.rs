@@ -15,7 +15,7 @@ use muster_types::{
     volume::{ExpectedContent, Pinning, Volume, VolumeCopy},
 };
 
-use super::{EntryStamp, TouchedObjects};
+use super::{EntryStamp, TouchedObjects, standby};
 use crate::{
     action::VolumeBinding, cluster::events, command::VolumeCommand, migrate::replay,
     rejection::Rejection, services::task_steps, state::State, volumes,
@@ -31,6 +31,7 @@ pub(super) fn apply(
         VolumeCommand::Operation(command) => {
             return super::operation::apply(state, stamp, command, touched);
         }
+        VolumeCommand::Standby(command) => standby::apply(state, stamp, command, touched)?,
         VolumeCommand::Begin | VolumeCommand::Confirm => {
             let volumes = state.volumes_mut();
             volumes.is_unconfirmed = *command == VolumeCommand::Begin;
@@ -96,6 +97,7 @@ pub(super) fn apply(
             state.operations_mut().forget_volume(name);
             let removed = state.volumes_mut().remove(name);
             events::of_volume(state, removed.as_ref(), None, &mut touched.events);
+            standby::forget_volume(state, name, touched);
         }
         VolumeCommand::Replace {
             id,
@@ -266,6 +268,7 @@ pub(super) fn replace(
         ..volume
     };
     put(state, volume, touched);
+    standby::remove_outdated(state, touched);
     for id in outdated {
         let edited = state.edit_task(id, |task| {
             task.version = stamp.version();

@@ -70,6 +70,7 @@ pub fn recovered(
     state.files.skip_revisions(REVISIONS_SKIPPED);
     apply::interrupt_deployments(&mut state);
     apply::interrupt_operations(&mut state);
+    state.standbys_mut().recover();
     apply::begin_format(&mut state, PREVIOUS_LOG_FORMAT);
     if state.is_confined() {
         // Version 0.3 would ignore the confinement.

@@ -6,7 +6,7 @@
 //!
 //! The next release that needs a format of its own empties the lists in this file, and adds its own commands.
 
-use muster_types::{backup, network::NetworkSpec, service::ServiceSpec};
+use muster_types::{backup, network::NetworkSpec, service::ServiceSpec, standby};
 
 use super::{AccessCommand, Command, OperationCommand, ReleaseSource, StackCommand, VolumeCommand};
 use crate::{
@@ -30,7 +30,9 @@ impl Command {
 fn waits_for_last_manager(command: &Command) -> bool {
     match command {
         Command::AdoptFormat(format) => *format >= LOG_FORMAT,
-        Command::UpdateCluster { spec, .. } => spec.are_backups_optional,
+        Command::UpdateCluster { spec, .. } => {
+            spec.are_backups_optional || spec.standby_max_loss.is_some()
+        }
         Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } => {
             is_new_spec(spec)
         }
@@ -77,10 +79,16 @@ fn waits_for_last_manager(command: &Command) -> bool {
 fn is_new_spec(spec: &ServiceSpec) -> bool {
     backup::decline_default(&spec.labels)
         || backup::have_restore_command(&spec.labels)
+        || has_standby_label(spec)
         || spec.is_stopped()
         || spec.has_fixed_address()
         || spec.shares_aliases()
         || !spec.volume_sources().is_empty()
+}
+
+fn has_standby_label(spec: &ServiceSpec) -> bool {
+    let mut labels = spec.labels.keys();
+    labels.any(|label| label.starts_with(standby::LABEL))
 }
 
 fn is_new_network(spec: &NetworkSpec) -> bool {
@@ -106,7 +114,7 @@ fn release_parts(command: &StackCommand) -> &[ReleasePart] {
 
 fn is_new_volume_command(command: &VolumeCommand) -> bool {
     match command {
-        VolumeCommand::KeepImageVolumes { .. } => true,
+        VolumeCommand::KeepImageVolumes { .. } | VolumeCommand::Standby(_) => true,
         VolumeCommand::Operation(command) => is_new_operation_command(command),
         VolumeCommand::Begin
         | VolumeCommand::Confirm

@@ -62,4 +62,5 @@ pub enum VolumeCommand {
         task: TaskId,
         volumes: BTreeMap<String, String>,
     },
+    Standby(Box<super::StandbyCommand>),
 }

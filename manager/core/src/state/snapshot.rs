@@ -11,7 +11,7 @@ mod error;
 mod migrate;
 mod rows;
 
-use super::{Operations, Routing, Volumes};
+use super::{Operations, Routing, Standbys, Volumes};
 use std::{collections::BTreeMap, sync::Arc};
 
 use muster_types::{
@@ -97,6 +97,8 @@ pub struct Snapshot {
     memory_estimates: Arc<BTreeMap<ServiceId, u64>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     finished_hooks: BTreeMap<ServiceId, Vec<ServiceId>>,
+    #[serde(default, skip_serializing_if = "Standbys::is_default")]
+    standbys: Arc<Standbys>,
 }
 
 fn is_zero(format: &u16) -> bool {
@@ -188,6 +190,7 @@ impl Snapshot {
             images: Arc::clone(&state.images),
             memory_estimates: Arc::clone(&state.memory_estimates),
             finished_hooks: state.finished_hooks.clone(),
+            standbys: Arc::clone(&state.standbys),
         }
     }
 
@@ -219,6 +222,7 @@ impl Snapshot {
             images: self.images,
             memory_estimates: self.memory_estimates,
             finished_hooks: self.finished_hooks,
+            standbys: self.standbys,
             ..State::default()
         };
         for node in self.nodes {

@@ -85,6 +85,11 @@ pub enum DataEffect {
     LacksBackupsOf { volume: String, former: String },
     #[error("volume {volume} keeps fewer backups: its next one removes all but {keep}")]
     KeepsFewerBackups { volume: String, keep: String },
+    #[error(
+        "volume {0} loses its standby copy, and no longer survives its host; keep `standby` in x-muster, or set it \
+         to false"
+    )]
+    LosesStandby(String),
     #[error("volume {volume} is not backed up, because store {store} is read-only")]
     ReadOnlyStore { volume: String, store: String },
 }
@@ -111,6 +116,7 @@ impl DataEffect {
             | Self::KeepsOneNode(_)
             | Self::Scattered(_)
             | Self::LosesBackups(_)
+            | Self::LosesStandby(_)
             | Self::LacksBackupsOf { .. }
             | Self::KeepsFewerBackups { .. }
             | Self::ReadOnlyStore { .. } => true,

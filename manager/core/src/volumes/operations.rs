@@ -31,4 +31,5 @@ pub mod origins;
 pub mod returns;
 pub mod stack_moves;
 pub mod standby_orders;
+pub mod standbys;
 pub mod verification;

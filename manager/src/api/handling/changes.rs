@@ -159,7 +159,9 @@ pub(in crate::api) fn screen(state: &State, change: &Change) -> Result<(), Statu
 pub(in crate::api) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
     let code = match denials.first() {
         Some(Denial::Token { .. }) => Code::PermissionDenied,
-        Some(Denial::ReservedLabel { .. } | Denial::SingleRun(_)) => Code::InvalidArgument,
+        Some(Denial::ReservedLabel { .. } | Denial::SingleRun(_) | Denial::Standby { .. }) => {
+            Code::InvalidArgument
+        }
         Some(
             Denial::Held(_)
             | Denial::SecondWriter { .. }

@@ -13,7 +13,7 @@ use muster_core::{
     state::{OperationFailure, OperationKind, OperationSpec, State, VolumeOperation},
     volumes::{
         node_name,
-        operations::{moves, moves::VolumeGroup},
+        operations::{moves, moves::VolumeGroup, standbys},
     },
 };
 use muster_proto::v1::{self, volume_operation::Kind};
@@ -34,6 +34,18 @@ use crate::{
     leader::operations::jobs,
     status,
 };
+
+/// Checks that the operation can begin, and that a restore discards no standby copy of a lost host.
+fn check_beginning(view: ClusterView<'_>, spec: &OperationSpec) -> Result<(), Status> {
+    moves::check_beginning(view.state, spec).map_err(rejected)?;
+    if spec.is_restore() && spec.target().is_some() {
+        for name in &spec.volumes {
+            standbys::check_replacement(view, name)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        }
+    }
+    Ok(())
+}
 
 impl VolumesApi {
     pub(super) async fn begin_move(
@@ -69,12 +81,13 @@ impl VolumesApi {
         let liveness = self.known_liveness().await;
         let now = self.handle.platform.clock.now();
         let inspect = |state: &State| {
-            let spec = spec(ClusterView {
+            let view = ClusterView {
                 state,
                 liveness: &liveness,
                 now,
-            })?;
-            moves::check_beginning(state, &spec).map_err(rejected)?;
+            };
+            let spec = spec(view)?;
+            check_beginning(view, &spec)?;
             Ok(spec)
         };
         if let Repetition::New(spec) = self.handle.inspect(context.first(), inspect)? {
@@ -104,16 +117,17 @@ impl VolumesApi {
         let liveness = self.known_liveness().await;
         let now = self.handle.platform.clock.now();
         self.handle.replica.read(|state| {
-            let specs = specs(ClusterView {
+            let view = ClusterView {
                 state,
                 liveness: &liveness,
                 now,
-            })?;
+            };
+            let specs = specs(view)?;
             for spec in specs
                 .iter()
                 .filter(|spec| state.operations().get(spec.id).is_none())
             {
-                moves::check_beginning(state, spec).map_err(rejected)?;
+                check_beginning(view, spec)?;
             }
             Ok(specs)
         })

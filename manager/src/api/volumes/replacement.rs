@@ -7,10 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, VolumeCommand},
     state::State,
     volumes,
-    volumes::{VolumeUsers, node_name, operations::moves},
+    volumes::{
+        VolumeUsers, node_name,
+        operations::{moves, standbys},
+    },
 };
 use muster_proto::{
     rejection::RejectionReason,
@@ -79,7 +83,18 @@ impl VolumesApi {
                 Some((session.node, writer))
             })
             .collect();
-        let inspect = |state: &State| check_request(state, &down, &foreign_writers, &request);
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
+        let inspect = |state: &State| {
+            let view = ClusterView {
+                state,
+                liveness: &liveness,
+                now,
+            };
+            standbys::check_replacement(view, name)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            check_request(state, &down, &foreign_writers, &request)
+        };
         let mut response = v1::ReplaceVolumeResponse::default();
         let mut chosen_node_id = None;
         if let Repetition::New((node, warnings)) = self.handle.inspect(context.first(), inspect)? {

@@ -280,7 +280,8 @@ impl<'a> Placer<'a> {
         }
         self.homes.remove(stack.name.as_str());
         let application = self.application(stack);
-        let slots = self.home_slots(pins, &application);
+        let mut slots = self.home_slots(pins, &application);
+        self.anticipate_standby(stack, &mut slots);
         for node in self.preferred_nodes(pins, stack, &slots, service, slot) {
             if !has_paths(&node) || self.lacks_image(service, template, slot, node) {
                 continue;
@@ -319,6 +320,20 @@ impl<'a> Placer<'a> {
             }
         }
         None
+    }
+
+    /// Counts the data of a node that is lost or leaves as being on its standby. The other tasks then start where the
+    /// data will continue, and leave room for it.
+    fn anticipate_standby(&self, stack: &Stack, slots: &mut [HomeSlot<'_>]) {
+        for slot in slots {
+            if let Some(node) = slot.data_node
+                && let Some(standby) = self.state.standbys().of_stack(&stack.name, node)
+                && !self.keeps_tasks(node)
+                && self.keeps_tasks(standby.node)
+            {
+                slot.data_node = Some(standby.node);
+            }
+        }
     }
 
     /// Returns the known home, if the other slots cannot make another node better for this one.

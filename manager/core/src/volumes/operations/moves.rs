@@ -42,6 +42,7 @@ use crate::{
         homes::{self, Application},
         node_name,
         operation_tasks::tasks_with,
+        standbys,
     },
 };
 
@@ -195,7 +196,7 @@ impl<'a> VolumeGroup<'a> {
     }
 
     /// Returns the other nodes that take the volumes, the best first: one that has the slots' other volumes, then
-    /// one with few tasks of the same services, then one with few tasks.
+    /// the node of their standby, then one with few tasks of the same services, then one with few tasks.
     pub fn targets(&self, view: ClusterView<'_>) -> Result<Vec<NodeId>, OperationError> {
         self.check_not_held()?;
         let state = view.state;
@@ -228,6 +229,7 @@ impl<'a> VolumeGroup<'a> {
             .flat_map(|(_, names)| names)
             .filter_map(|name| state.volumes().get(&name)?.node)
             .collect();
+        let standby_node = state.standbys().of_volume(&name).map(|row| row.node);
         fitting.sort_by_cached_key(|node| {
             let active = || state.tasks_of_node(*node).filter(|task| task.is_active());
             let siblings = active().filter(|task| {
@@ -237,6 +239,7 @@ impl<'a> VolumeGroup<'a> {
             });
             (
                 !related_nodes.contains(node),
+                Some(*node) != standby_node,
                 siblings.count(),
                 active().count(),
                 *node,
@@ -488,8 +491,34 @@ fn is_starting_elsewhere(view: ClusterView<'_>, task: &Task, drained: NodeId) ->
 }
 
 /// Returns the volumes that leave the drained node with this one. If they belong at the home of a stack, it also
-/// returns all nodes, the best new home first.
+/// returns all nodes, the best new home first. If they have a standby whose node takes them all, that node is the best.
 fn drained_group<'a>(
+    view: ClusterView<'a>,
+    node: NodeId,
+    name: &str,
+) -> (VolumeGroup<'a>, Vec<NodeId>) {
+    let state = view.state;
+    let (group, mut preferred) = group_of_home(view, node, name);
+    let mut names = group.names.iter();
+    let standby = names.find_map(|name| state.standbys().of_volume(name));
+    if let Some(standby) = standby.filter(|standby| standby.primary == node) {
+        let mut names = group.names.clone();
+        for other in standbys::moving_together(state, standby) {
+            if !names.contains(&other) {
+                names.push(other);
+            }
+        }
+        let whole = VolumeGroup::of_all(state, names);
+        if whole.check_target(view, standby.node).is_ok() {
+            preferred.insert(0, standby.node);
+            return (whole, preferred);
+        }
+    }
+    (group, preferred)
+}
+
+/// Like [`drained_group`], without regard to a standby.
+fn group_of_home<'a>(
     view: ClusterView<'a>,
     node: NodeId,
     name: &str,
@@ -567,7 +596,10 @@ fn drain_move(
         }
         (ProgressState::Stuck, reason)
     })?;
-    targets.sort_by_cached_key(|to| preferred.iter().position(|node| node == to));
+    targets.sort_by_cached_key(|to| {
+        let rank = preferred.iter().position(|node| node == to);
+        rank.unwrap_or(usize::MAX)
+    });
     let to = targets
         .into_iter()
         .min_by_key(|to| failures_at(*to))

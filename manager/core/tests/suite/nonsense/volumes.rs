@@ -2,11 +2,14 @@
 
 use muster_core::{
     action::VolumeBinding,
-    command::{OperationCommand, SettingsChange, VolumeCommand},
+    command::{OperationCommand, SettingsChange, StandbyCommand, VolumeCommand},
     state::{OperationFailure, OperationKind, OperationSpec, OperationStep},
 };
 use muster_types::{
-    id::{NodeId, OperationId, TaskId, UploadId, VolumeId},
+    id::{NodeId, OperationId, StandbyId, TaskId, UploadId, VolumeId},
+    standby::{LostPeriod, PromotionCause, Standby, StandbySettings},
+    time::Timestamp,
+    version::Version,
     volume::{ExpectedContent, Marker, VolumeCopy},
 };
 use proptest::prelude::*;
@@ -70,6 +73,7 @@ pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
         }),
         name().prop_map(|name| VolumeCommand::Remove { name }),
         operation().prop_map(|command| VolumeCommand::Operation(Box::new(command))),
+        standby().prop_map(|command| VolumeCommand::Standby(Box::new(command))),
         (
             volume(),
             name(),
@@ -116,6 +120,50 @@ fn operation() -> impl Strategy<Value = OperationCommand> {
             }
         },
     )
+}
+
+fn standby() -> impl Strategy<Value = StandbyCommand> {
+    let marker = (id(), index()).prop_map(|(id, generation)| Marker {
+        id: VolumeId::from_bits(id),
+        generation,
+    });
+    let volumes = prop::collection::btree_map(name(), marker, 0..3);
+    (0..6u8, id(), id(), index(), volumes).prop_map(|(kind, primary, node, version, volumes)| {
+        let id = StandbyId::from_bits(1);
+        let primary = NodeId::from_bits(primary);
+        let version = Version(version);
+        let settings = StandbySettings::default();
+        match kind {
+            0 => StandbyCommand::Put(Box::new(Standby {
+                id,
+                stack: "shop".to_owned(),
+                primary,
+                node: NodeId::from_bits(node),
+                volumes,
+                settings,
+                fence: None,
+                since: Timestamp::EPOCH,
+                promotion: None,
+                is_recovered: false,
+            })),
+            1 => StandbyCommand::Remove(id),
+            2 => StandbyCommand::SetSettings { id, settings },
+            3 => StandbyCommand::BeginPromotion {
+                id,
+                cause: PromotionCause::HostIsOff,
+            },
+            4 => StandbyCommand::CancelPromotion { id, version },
+            _ => StandbyCommand::Promote {
+                id,
+                version,
+                lost: LostPeriod {
+                    node: primary,
+                    from: Timestamp::EPOCH,
+                    until: Timestamp::EPOCH,
+                },
+            },
+        }
+    })
 }
 
 fn withdrawal(volume: String) -> SettingsChange {
