@@ -49,7 +49,7 @@ use crate::{
         kept::{self, PersistedValue, ValueWriter},
     },
     task::Context,
-    volumes::VolumeJobs,
+    volumes::{StandbyHost, Standbys, VolumeJobs},
 };
 
 /// Maximum number of changes of assignments that wait for the roster. The session merges further
@@ -333,6 +333,14 @@ impl Agent {
                 config.dial.clone(),
                 config.data_dir.clone(),
             ),
+            standbys: Standbys::open(StandbyHost {
+                node: config.identity.node_id,
+                volumes: context.volumes.clone(),
+                images: context.cleanup.clone(),
+                fence: context.fence.clone(),
+                dial: config.dial.clone(),
+                agent_dir: config.data_dir.clone(),
+            }),
             identity: config.identity,
             managers: config.managers,
             advertise_addr: config.advertise_addr,
@@ -403,6 +411,7 @@ impl Agent {
         ));
         parts.spawn(self.monitor.run(stop.clone()));
         parts.spawn(self.log_shipper.run(self.writers.log_sink, stop.clone()));
+        parts.spawn(self.sessions.standbys.clone().run(stop.clone()));
         parts.spawn(self.sessions.run(stop.clone()));
         parts.spawn(self.writers.known.run(stop.clone()));
         parts.spawn(self.writers.routes.run(stop.clone()));

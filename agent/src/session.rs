@@ -64,6 +64,7 @@ pub(crate) struct Sessions {
     pub(crate) routes: crate::route_table::NodeRoutes,
     pub(crate) volumes: Volumes,
     pub(crate) volume_jobs: crate::volumes::VolumeJobs,
+    pub(crate) standbys: crate::volumes::Standbys,
     pub(crate) shutdown: Arc<ShutdownState>,
     /// Time that the leader last added to leases because hosts are starved. Its responses may take that much longer.
     /// New connections would only add to the load.

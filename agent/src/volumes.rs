@@ -1,4 +1,4 @@
-//! The named volumes of this node: claims of pinned volumes, surveys, removals, and the jobs that copy data.
+//! The named volumes of this node: claims of pinned volumes, surveys, removals, jobs that copy data, and standbys.
 //!
 //! A task's actor calls [`Volumes::claim_all`] to make sure that the engine has the data that the managers expect. The
 //! managers' requests arrive through the session at [`Volumes::respond`].
@@ -26,6 +26,7 @@ mod process;
 mod removal;
 mod removed;
 mod sizes;
+mod standby;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -50,10 +51,16 @@ use self::{
     former::FormerPlace,
     host_volumes::HostVolumes,
     sizes::Sizes,
+    standby::StandbyCopies,
     writers::Purpose,
 };
 pub(crate) use self::{
-    freeze::Freezes, jobs::VolumeJobs, missing::MissingPaths, parts::Moment, sizes::measure,
+    freeze::Freezes,
+    jobs::VolumeJobs,
+    missing::MissingPaths,
+    parts::Moment,
+    sizes::measure,
+    standby::{StandbyHost, Standbys},
 };
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
@@ -79,6 +86,15 @@ pub(crate) struct Volumes {
     pub(crate) missing: MissingPaths,
     pub(crate) freezes: Freezes,
     expected: jobs::ExpectedPeers,
+    copies: StandbyCopies,
+}
+
+/// Data on this node that a claim names as if it were an upload.
+#[derive(Debug)]
+enum RecoveredData {
+    Former(FormerPlace),
+    /// The path of a volume's files in a promoted standby copy.
+    Standby(PathBuf),
 }
 
 impl Volumes {
@@ -97,6 +113,7 @@ impl Volumes {
             surveyed_writers: Arc::default(),
             compose: compose::ComposeRecord::new(&host_volumes_dir),
             missing: MissingPaths::default(),
+            copies: StandbyCopies::new(&host_volumes_dir),
             on_host: HostVolumes::new(host_volumes_dir),
             freezes: Freezes::default(),
             expected: jobs::ExpectedPeers::default(),
@@ -159,18 +176,21 @@ impl Volumes {
         .await
     }
 
-    /// Returns the former data that this claim recovers, if there is any. `muster volume recover` claims former data as
-    /// if it were an upload with the same id.
+    /// Returns the data that this claim recovers, if there is any. `muster volume recover` claims former data as if it
+    /// were an upload with the same id, and a promotion does that with a standby copy.
     async fn recovered_by(
         &self,
         store: &dyn VolumeStore,
         claim: &Claim,
-    ) -> Result<Option<(UploadId, FormerPlace)>> {
+    ) -> Result<Option<(UploadId, RecoveredData)>> {
         let ExpectedContent::Imported(id) = claim.content else {
             return Ok(None);
         };
+        if let Some(tree) = self.copies.take(id, &claim.name).await? {
+            return Ok(Some((id, RecoveredData::Standby(tree))));
+        }
         let former = self.find_former(store, &claim.name, id).await?;
-        Ok(former.map(|place| (id, place)))
+        Ok(former.map(|place| (id, RecoveredData::Former(place))))
     }
 
     /// Carries out a claim on the volume's files. `is_new` is true if the engine has just created the volume.
@@ -182,7 +202,7 @@ impl Volumes {
         directory: VolumeDirectory,
         claim: &Claim,
         is_new: bool,
-        recovered: Option<(UploadId, FormerPlace)>,
+        recovered: Option<(UploadId, RecoveredData)>,
     ) -> Result<()> {
         let replaces_data = {
             let directory = directory.clone();
@@ -198,8 +218,8 @@ impl Volumes {
         let owned_claim = claim.clone();
         let result = blocking(move || {
             let _claiming = claiming;
-            if let Some((id, place)) = recovered {
-                stage_recovered(&directory, id, place)?;
+            if let Some((id, data)) = recovered {
+                stage_recovered(&directory, id, data)?;
             }
             directory.claim(&owned_claim, is_new)
         });
@@ -355,6 +375,7 @@ impl Volumes {
         &self,
         request: v1::VolumeRequest,
         jobs: &VolumeJobs,
+        standbys: &Standbys,
     ) -> v1::VolumeResponse {
         let running_tasks = match &request.request {
             Some(Request::Survey(survey)) if survey.with_tasks => self.running_tasks().await,
@@ -365,11 +386,16 @@ impl Volumes {
         let mut image = None;
         let mut former = Vec::new();
         let mut kept = Vec::new();
+        let mut standby = Vec::new();
         let result = match request.request {
             Some(Request::Jobs(wanted)) => {
                 statuses = jobs.follow(wanted);
                 Ok(Vec::new())
             }
+            Some(Request::Standby(orders)) => standbys.follow(&orders).await.map(|report| {
+                standby = report;
+                Vec::new()
+            }),
             Some(Request::Expire(expire)) => self.expire(expire).await.map(|()| Vec::new()),
             Some(Request::Survey(survey)) => self
                 .survey(survey)
@@ -411,17 +437,23 @@ impl Volumes {
             image,
             former,
             kept,
+            standby,
+            has_standby: standbys.is_in_use().await,
             error,
         }
     }
 }
 
-/// Turns recovered former data into the upload with this id, which the claim then puts in place. Blocks.
+/// Turns recovered data into the upload with this id, which the claim then puts in place. Blocks.
 fn stage_recovered(
     directory: &VolumeDirectory,
     id: UploadId,
-    place: FormerPlace,
+    data: RecoveredData,
 ) -> io::Result<()> {
+    let place = match data {
+        RecoveredData::Standby(tree) => return directory.stage(&tree, id),
+        RecoveredData::Former(place) => place,
+    };
     directory.stage(&place.path(), id)?;
     if let FormerPlace::Removed(item) = place {
         // A failure is ignored, because a record without its files expires by itself.

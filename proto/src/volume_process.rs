@@ -14,9 +14,10 @@ pub const PROCESS: &str = "volume-process";
 pub const SINGLE_FILE_MODE: u32 = 0o1700;
 
 /// A volume that is a mount point has other generations inside, whose names begin like this.
-pub const SET_ASIDE: [&str; 3] = [
+pub const SET_ASIDE: [&str; 4] = [
     ".muster-former-",
     ".muster-former_removed-",
+    ".muster-standby-",
     ".muster-upload-",
 ];
 

@@ -373,8 +373,9 @@ impl<'a> SessionLink<'a> {
             Some(manager_message::Message::Volumes(request)) => {
                 let volumes = self.sessions.volumes.clone();
                 let jobs = self.sessions.volume_jobs.clone();
+                let standbys = self.sessions.standbys.clone();
                 self.volume_requests
-                    .spawn(async move { volumes.respond(request, &jobs).await });
+                    .spawn(async move { volumes.respond(request, &jobs, &standbys).await });
             }
             Some(manager_message::Message::Orders(orders)) => self.sessions.take_orders(orders)?,
             // Message of a later minor version, which this version cannot act on.

@@ -12,6 +12,7 @@
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
 //! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if it may expire |
+//! | `standby-ID` | the [standby copy](super::standby) of a path of the host |
 //! | `project-files` | the files that a [delivery](super::delivery) is replacing |
 //!
 //! The data of a [path of the host](super::host_volumes) has its marker elsewhere, and the other names begin with
@@ -32,12 +33,12 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use muster_files::{Durability, write_atomically};
 use muster_types::{
-    id::{UploadId, VolumeId},
+    id::{StandbyId, UploadId, VolumeId},
     volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
 use serde::{Deserialize, Serialize};
@@ -317,6 +318,14 @@ impl VolumeDirectory {
         }
     }
 
+    /// Returns whether the data is in place, has this marker, and has not been superseded.
+    pub(super) fn is_current(&self, marker: Marker) -> bool {
+        self.marker().is_ok_and(|stored| stored == Some(marker))
+            && self.successor().is_none()
+            && self.is_intact()
+            && !self.next(marker).is_dir()
+    }
+
     /// Returns the node that [`Self::supersede`] has recorded, either for this volume or for the volume that has
     /// claimed the same path last.
     pub(super) fn successor(&self) -> Option<String> {
@@ -352,14 +361,14 @@ impl VolumeDirectory {
         })
     }
 
-    /// Records that the last pass of a move begins. The next claim undoes this.
-    pub(super) fn record_last_pass(&self) -> io::Result<()> {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    /// Records that the last pass of a move begins at this time. The next claim undoes this.
+    pub(super) fn record_last_pass(&self, began: SystemTime) -> io::Result<()> {
+        let began = began.duration_since(UNIX_EPOCH).unwrap_or_default();
         let Some(file) = self.marker_file()? else {
             return Ok(());
         };
         self.write_marker(&MarkerFile {
-            copied_at: u64::try_from(now.as_millis()).ok(),
+            copied_at: u64::try_from(began.as_millis()).ok(),
             ..file
         })
     }
@@ -429,7 +438,9 @@ impl VolumeDirectory {
                 ExpectedContent::New | ExpectedContent::Reset => create_directory(&self.data)?,
                 ExpectedContent::Imported(_) if next.is_dir() => {}
                 ExpectedContent::Imported(upload) if self.upload(upload).is_dir() => {
-                    fs::rename(self.upload(upload), &next)?
+                    fs::rename(self.upload(upload), &next)?;
+                    // The marker may be on another disk, and must not outlast this rename in a power cut.
+                    File::open(&self.work)?.sync_all()?;
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
@@ -487,6 +498,10 @@ impl VolumeDirectory {
 
     pub(super) fn staging(&self, id: UploadId, attempt: u32) -> PathBuf {
         self.entry(&format!("{UPLOAD_PREFIX}{id}.{attempt}"))
+    }
+
+    pub(super) fn standby(&self, id: StandbyId) -> PathBuf {
+        self.entry(&format!("standby-{id}"))
     }
 
     /// Returns the staging directory of a backup, which no task can reach.

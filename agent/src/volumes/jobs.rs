@@ -10,7 +10,7 @@
 mod command;
 mod dumps;
 mod listener;
-mod peer;
+pub(super) mod peer;
 mod pipefail;
 mod restored_path;
 mod run;
@@ -26,7 +26,10 @@ use muster_proto::v1::{self, volume_request::Jobs};
 use muster_types::{id::UploadId, lock::MutexExt, validate};
 use tokio::{sync::watch, task::JoinHandle};
 
-pub(super) use self::peer::ExpectedPeers;
+pub(super) use self::{
+    peer::ExpectedPeers,
+    run::{check_bind_sources, record_last_pass},
+};
 use super::{Volumes, blocking, directory::VolumeDirectory, freeze};
 use crate::{cleanup::ImageCleanup, dial::Dial};
 

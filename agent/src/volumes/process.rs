@@ -128,6 +128,11 @@ impl VolumeProcess {
         let _ = self.control.write_all(&frame(&release)).await;
     }
 
+    /// Requests a step of a standby round. The next status shows whether the process still runs.
+    pub(super) async fn request_round(&mut self, request: &v1::RoundRequest) {
+        let _ = self.control.write_all(&frame(request)).await;
+    }
+
     /// Lets a backup remove older backups.
     pub(super) async fn permit_removal(&mut self) {
         let release = v1::VolumeJobRelease {

@@ -181,7 +181,9 @@ fn a_file_with_two_names_counts_once_and_links_are_not_followed() {
 fn only_the_generation_that_a_move_has_left_behind_expires() {
     let (_scratch, data, directory) = used();
     let marker = |generation| claim(generation, ExpectedContent::Marked).marker;
-    directory.record_last_pass().expect("recorded");
+    directory
+        .record_last_pass(SystemTime::now())
+        .expect("recorded");
     fs::create_dir(directory.staging(UPLOAD, 1)).expect("a directory");
     fs::write(directory.staging(UPLOAD, 1).join("rows"), "third").expect("written");
     let returned = claim(3, ExpectedContent::Imported(UPLOAD));
@@ -238,7 +240,9 @@ fn the_source_of_a_move_expires_only_if_it_is_known_to_be_unchanged() {
         let (_scratch, data, directory) = used();
         for step in steps.split(' ') {
             match step {
-                "pass" => directory.record_last_pass().expect("recorded"),
+                "pass" => directory
+                    .record_last_pass(SystemTime::now())
+                    .expect("recorded"),
                 "write" => change_later(&data.join("rows")),
                 "claim" => directory.claim(&claim, false).expect("claimed"),
                 _ => directory
@@ -272,7 +276,9 @@ fn a_copy_has_missed_writes_only_if_its_host_was_away_and_no_move_has_them() {
         let marker = claim(1, ExpectedContent::Marked).marker;
         for step in steps.split(' ') {
             match step {
-                "pass" => directory.record_last_pass().expect("recorded"),
+                "pass" => directory
+                    .record_last_pass(SystemTime::now())
+                    .expect("recorded"),
                 "write" => change_later(&data.join("rows")),
                 "empty" => fs::remove_file(data.join("rows")).expect("removed"),
                 "reset" => directory
@@ -346,7 +352,9 @@ fn former_data_without_a_record_is_compared_with_the_time_in_its_name() {
 fn a_changed_copy_does_not_expire_after_it_was_set_aside() {
     let (_scratch, data, directory) = used();
     let marker = claim(1, ExpectedContent::Marked).marker;
-    directory.record_last_pass().expect("recorded");
+    directory
+        .record_last_pass(SystemTime::now())
+        .expect("recorded");
     change_later(&data.join("rows"));
     directory
         .claim(&claim(3, ExpectedContent::Reset), false)
@@ -359,7 +367,9 @@ fn a_changed_copy_does_not_expire_after_it_was_set_aside() {
 fn former_data_expires_only_if_it_has_not_changed_since() {
     for is_changed in [false, true] {
         let (_scratch, _, directory) = used();
-        directory.record_last_pass().expect("recorded");
+        directory
+            .record_last_pass(SystemTime::now())
+            .expect("recorded");
         let returned = claim(3, ExpectedContent::Reset);
         directory.claim(&returned, false).expect("claimed");
         let expired = directory

@@ -15,7 +15,10 @@ use std::{
 };
 
 use muster_proto::volume_process::SINGLE_FILE_MODE;
-use muster_types::volume::{Claim, Marker};
+use muster_types::{
+    id::VolumeId,
+    volume::{Claim, Marker},
+};
 use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
 use super::{
@@ -136,6 +139,20 @@ impl VolumeDirectory {
             ));
         }
         Ok(())
+    }
+
+    /// Fails if a standby copy of this volume could not take the place of the present files. An earlier generation of
+    /// the volume is no obstacle, even if it has changed, because a promotion keeps it as former data.
+    pub(in crate::volumes) fn check_standby(
+        &self,
+        shown_path: &str,
+        volume: VolumeId,
+    ) -> Result<(), String> {
+        let stored = self.marker().ok().flatten();
+        if stored.is_some_and(|marker| marker.id == volume) && self.is_intact() {
+            return self.check_movable(shown_path);
+        }
+        self.check_swap(shown_path, None)
     }
 
     /// Returns whether the new data has all of the present files, as it does if each host has a clone of the project.

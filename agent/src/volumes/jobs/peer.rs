@@ -1,4 +1,4 @@
-//! The connection between the two nodes of a move.
+//! The connection between the two nodes of a move or a standby.
 //!
 //! The sender [opens](connect) it and sends the id of the operation. The receiver accepts it only if the leader has
 //! announced this operation with this sender. Each daemon then passes the bytes between the connection and its volume
@@ -45,7 +45,7 @@ impl std::fmt::Debug for ExpectedPeers {
 impl ExpectedPeers {
     /// Announces that this node will connect for this operation, and returns a future for the connection. The
     /// announcement takes effect at once, and not when the future is first polled.
-    pub(super) fn expect(
+    pub(in crate::volumes) fn expect(
         &self,
         id: UploadId,
         node: &str,
@@ -78,7 +78,7 @@ impl ExpectedPeers {
     }
 }
 
-pub(super) async fn connect(
+pub(in crate::volumes) async fn connect(
     dial: &dyn Dial,
     id: UploadId,
     job: &v1::VolumeJob,
@@ -96,7 +96,10 @@ pub(super) async fn connect(
 
 /// Passes bytes between the other node and the process. Succeeds once the process has exited, and everything that it
 /// wrote is sent.
-pub(super) async fn carry(connection: &mut Stream, mut process: UnixStream) -> Result<(), String> {
+pub(in crate::volumes) async fn carry(
+    connection: &mut Stream,
+    mut process: UnixStream,
+) -> Result<(), String> {
     let (from_peer, to_peer) = tokio::io::split(connection);
     let (from_process, to_process) = process.split();
     let has_exited = tokio::select! {

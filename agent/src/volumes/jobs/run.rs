@@ -8,6 +8,7 @@
 use std::{
     future::pending,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use futures_util::FutureExt;
@@ -227,7 +228,9 @@ impl Job {
             spec.moving_tasks.drain(..).map(TryInto::try_into).collect();
         let tasks = tasks.map_err(|error| error.to_string())?;
         for task in &tasks {
-            check_bind_sources(store, task, spec)?;
+            let storages = spec.storages.values();
+            let moved_paths: Vec<&str> = storages.map(|storage| storage.path.as_str()).collect();
+            check_bind_sources(store, task, &moved_paths)?;
             self.host
                 .images
                 .fetch(task, &|_| {})
@@ -352,7 +355,7 @@ impl Job {
                     if action == Action::BackUpStopped {
                         check_writers(&host.volumes, spec).await?;
                     } else if action == Action::Send {
-                        record_last_pass(&host.volumes, directories.to_vec()).await;
+                        record_last_pass(&host.volumes, directories.to_vec(), SystemTime::now()).await;
                     }
                     process.release(Vec::new()).await;
                     is_released = true;
@@ -417,12 +420,16 @@ async fn complete_copies(
     .await
 }
 
-/// Records in the markers that the last pass of a move begins. A failure is only logged, because a volume must be able
+/// Records in the markers when the last pass of a move began. A failure is only logged, because a volume must be able
 /// to leave a disk that is full or read-only.
-async fn record_last_pass(volumes: &Volumes, sources: Vec<VolumeDirectory>) {
+pub(in crate::volumes) async fn record_last_pass(
+    volumes: &Volumes,
+    sources: Vec<VolumeDirectory>,
+    began: SystemTime,
+) {
     let _claiming = volumes.claiming.lock().await;
     for source in sources {
-        if let Err(error) = on_disk(move || source.record_last_pass()).await {
+        if let Err(error) = on_disk(move || source.record_last_pass(began)).await {
             tracing::warn!(error, "cannot record the last pass of a move");
         }
     }
@@ -443,17 +450,17 @@ async fn check_writers(volumes: &Volumes, spec: &v1::VolumeJob) -> Result<(), St
     checked.map_err(|error| error.to_string())
 }
 
-/// Fails if this host lacks a path that a moving task mounts. Paths that the job moves here, that the engine creates,
+/// Fails if this host lacks a path that a moving task mounts. Paths that move here with it, that the engine creates,
 /// or that the daemon cannot check are skipped.
-fn check_bind_sources(
+pub(in crate::volumes) fn check_bind_sources(
     store: &dyn VolumeStore,
     task: &Assignment,
-    job: &v1::VolumeJob,
+    moved_paths: &[&str],
 ) -> Result<(), String> {
     let is_moved = |path: &str| {
-        job.storages
-            .values()
-            .any(|storage| Path::new(path).starts_with(&storage.path) && !storage.path.is_empty())
+        moved_paths
+            .iter()
+            .any(|moved| Path::new(path).starts_with(moved) && !moved.is_empty())
     };
     for mount in &task.template.spec.container.mounts {
         if let MountSource::Bind { path, options } = &mount.source
