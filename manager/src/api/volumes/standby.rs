@@ -86,14 +86,17 @@ fn show(view: ClusterView<'_>, standby: &Standby, name: &str) -> v1::StandbyStat
         is_promoting: standby.promotion.is_some(),
         ..v1::StandbyStatus::default()
     };
+    let promotion =
+        standbys::promote(view, name, false).or_else(|_| standbys::promote(view, name, true));
+    if let Err(error) = &promotion {
+        status.promotion_obstacle = error.to_string();
+    }
     let Some(copy) = standbys::copy(view, standby) else {
         return status;
     };
     status.age_ms = Some(millis(copy.age));
     status.is_behind = copy.loss_min > standby.settings.age_max();
-    status.can_promote = status.is_promoting
-        || standbys::promote(view, name, false).is_ok()
-        || standbys::promote(view, name, true).is_ok();
+    status.can_promote = status.is_promoting || promotion.is_ok();
     if status.can_promote {
         status.loss_min_ms = millis(copy.loss_min);
         status.loss_max_ms = millis(copy.loss_max);

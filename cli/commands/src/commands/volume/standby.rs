@@ -11,7 +11,7 @@ use muster_types::{
 };
 
 use super::is_pinned;
-use crate::error::Error;
+use crate::{error::Error, format::text::one_line};
 
 /// Maximum number of volumes in a sentence. The others are counted.
 pub(super) const NAMES_MAX: usize = 8;
@@ -73,7 +73,8 @@ impl PromotionPlan {
             })?;
         let standby = match &volume.standby {
             Some(standby) if standby.can_promote || standby.is_promoting => standby,
-            Some(_) | None => return Err(Error::Failed(obstacle(volume))),
+            Some(standby) => return Err(Error::Failed(one_line(&standby.promotion_obstacle))),
+            None => return Err(Error::Failed(without_standby(volume))),
         };
         let stack = volume.labels.get(STACK_LABEL);
         let mut left_out = Vec::new();
@@ -135,33 +136,17 @@ impl PromotionPlan {
     }
 }
 
-/// Says why a volume cannot be promoted, and what to do instead.
-fn obstacle(volume: &v1::Volume) -> String {
+/// Says what to do about a volume that has no standby.
+fn without_standby(volume: &v1::Volume) -> String {
     let name = &volume.name;
-    let word = shell_word(name);
-    let primary = &volume.node_name;
-    let is_primary_lost = matches!(
-        volume.state(),
-        State::NodeDown | State::NodeRemoved | State::Unconfirmed
-    );
-    match &volume.standby {
-        None if is_primary_lost => format!(
-            "volume {name} has no standby copy; start host {primary}, or restore a backup with \
-             `muster volume restore {word}`"
-        ),
-        None => format!(
-            "volume {name} has no standby copy; `muster cluster update --standby 2m` gives one to the volumes of each \
-             stack"
-        ),
-        Some(standby) if is_primary_lost => format!(
-            "node {} reports no complete copy of volume {name}; start that host or {primary}, or restore a backup \
-             with `muster volume restore {word}`",
-            standby.node_name
-        ),
-        Some(standby) => format!(
-            "node {primary} of volume {name} is not down, so no write has to be lost; move the volume with \
-             `muster volume move {word} --to {}`",
-            shell_word(&standby.node_name)
-        ),
-    }
+    let next_step = if matches!(volume.state(), State::NodeDown | State::NodeRemoved) {
+        format!(
+            "start host {}, or restore a backup with `muster volume restore {}`",
+            volume.node_name,
+            shell_word(name)
+        )
+    } else {
+        "`muster cluster update --standby 2m` gives one to the volumes of each stack".to_owned()
+    };
+    format!("volume {name} has no standby copy; {next_step}")
 }

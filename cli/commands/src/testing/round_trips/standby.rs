@@ -274,19 +274,14 @@ fn a_promotion_fails_if_the_host_returns_first() {
 
 #[test]
 fn a_volume_that_cannot_be_promoted_gets_the_next_step() {
-    let no_copy = v1::StandbyStatus {
-        age_ms: None,
+    let blocked = v1::StandbyStatus {
+        promotion_obstacle: "node host2 is down; start that host".to_owned(),
         ..current_copy()
     };
     for (state, standby, next_step) in [
         (State::InUse, None, "muster cluster update --standby 2m"),
-        (
-            State::InUse,
-            Some(current_copy()),
-            "muster volume move db --to host2",
-        ),
         (State::NodeDown, None, "muster volume restore db"),
-        (State::NodeDown, Some(no_copy), "no complete copy"),
+        (State::NodeDown, Some(blocked), "start that host"),
     ] {
         let listing = vec![volume("db", state, standby)];
         let ran = run(
