@@ -9,13 +9,13 @@ use std::{
     io::{self, Read, Write},
     os::fd::AsFd,
     process,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, mpsc},
     thread,
     time::{Duration, Instant},
 };
 
 use muster_proto::{
-    v1::{self, volume_job_status::State},
+    v1::{self, volume_job::Action, volume_job_status::State},
     volume_process::frame,
 };
 use muster_types::lock::MutexExt;
@@ -64,13 +64,19 @@ fn receive<M: Message + Default>(socket: &mut File) -> io::Result<M> {
 
 impl Control {
     /// Reads the job from the control socket. From then on, the process exits when the daemon closes that socket.
-    pub(crate) fn connect() -> io::Result<(Self, v1::VolumeJob)> {
+    /// Also returns the daemon's requests, which only a job that sends rounds receives.
+    pub(crate) fn connect() -> io::Result<(Self, v1::VolumeJob, mpsc::Receiver<v1::RoundRequest>)> {
         let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
         let control = Self::default();
-        let job = receive(&mut socket)?;
+        let job: v1::VolumeJob = receive(&mut socket)?;
         control.reporter.locked().socket = Some(socket.try_clone()?);
         let listener = control.clone();
-        thread::spawn(move || listener.listen(socket));
+        let (forwarded, requests) = mpsc::channel();
+        if job.action() == Action::SendRounds {
+            thread::spawn(move || listener.forward_requests(socket, &forwarded));
+        } else {
+            thread::spawn(move || listener.listen(socket));
+        }
         // A panic in one of the library's threads could leave the others waiting.
         let observer = control.clone();
         std::panic::set_hook(Box::new(move |panic| {
@@ -79,7 +85,7 @@ impl Control {
             ));
             observer.finish(Err(store::first_error().unwrap_or(crashed)))
         }));
-        Ok((control, job))
+        Ok((control, job, requests))
     }
 
     /// Receives the daemon's releases until it closes the socket, which cancels the job.
@@ -90,6 +96,15 @@ impl Control {
             } else {
                 let _ = self.release.set(release);
             }
+        }
+        self.finish(Err(JobError::Other(String::new())))
+    }
+
+    /// Receives the daemon's requests for rounds until it closes the socket, which cancels the job.
+    fn forward_requests(&self, mut socket: File, requests: &mpsc::Sender<v1::RoundRequest>) {
+        while let Ok(request) = receive::<v1::RoundRequest>(&mut socket) {
+            // The other end is only dropped when the process exits.
+            let _ = requests.send(request);
         }
         self.finish(Err(JobError::Other(String::new())))
     }
@@ -129,6 +144,14 @@ impl Control {
         let mut reporter = self.reporter.locked();
         change(&mut reporter.status);
         reporter.send();
+    }
+
+    /// Sends one status with this report. Later statuses do not repeat it.
+    pub(crate) fn report_round(&self, report: v1::RoundReport) {
+        let mut reporter = self.reporter.locked();
+        reporter.status.round = Some(report);
+        reporter.send();
+        reporter.status.round = None;
     }
 
     pub(crate) fn wait_for_release(&self) -> &v1::VolumeJobRelease {

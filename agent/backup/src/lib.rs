@@ -1,4 +1,4 @@
-//! The volume process: one host's part of a move, a backup or a restore.
+//! The volume process: one host's part of a move, a backup, a restore or a standby copy.
 //!
 //! The daemon starts a process for each job, and controls it as [`muster_proto::volume_process`] describes. The work
 //! stays out of the daemon because it blocks, cannot be cancelled, and needs memory for each file.
@@ -13,6 +13,7 @@ mod freezer;
 mod images;
 mod repository;
 mod restore;
+mod rounds;
 mod source;
 mod staging;
 mod store;
@@ -20,7 +21,7 @@ mod store;
 mod tests;
 mod transfer;
 
-use std::{io, process::ExitCode};
+use std::{io, process::ExitCode, sync::mpsc};
 
 use muster_proto::v1::{self, volume_job::Action};
 pub use muster_proto::volume_process::PROCESS;
@@ -68,10 +69,10 @@ pub fn main() -> ExitCode {
     );
     let _ = rustix::process::nice(NICENESS);
     let _ = std::fs::write("/proc/self/oom_score_adj", "500");
-    let Ok((control, job)) = Control::connect() else {
+    let Ok((control, job, requests)) = Control::connect() else {
         return ExitCode::FAILURE;
     };
-    control.finish(run(&job, &control))
+    control.finish(run(&job, &control, &requests))
 }
 
 /// Splits a job into one job for each repository. The job itself has the repository of `volumes[0]`, and `job.parts[i]`
@@ -102,10 +103,17 @@ fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
     jobs
 }
 
-fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
+fn run(
+    job: &v1::VolumeJob,
+    control: &Control,
+    requests: &mpsc::Receiver<v1::RoundRequest>,
+) -> Result<()> {
     match job.action() {
         Action::Send => transfer::send(job, control, control::data_socket()?),
         Action::Receive => transfer::receive(job, control::data_socket()?),
+        Action::SendRounds => rounds::send(job, control, control::data_socket()?, requests),
+        Action::ReceiveRounds => rounds::receive(job, control, &control::data_socket()?),
+        Action::ReplayRound => rounds::replay(job, control),
         Action::BackUpFrozen | Action::BackUpStopped | Action::BackUpLive | Action::BackUpInput => {
             backup::run(job, control)
         }

@@ -1,5 +1,5 @@
 //! Copies a directory in passes while tasks write to it. Each pass sends the changes since the previous one to a
-//! [`Mirror`], which is the other node of a move or the staging directory of a backup.
+//! [`Mirror`], which is the other node of a move or of a standby copy, or the staging directory of a backup.
 //!
 //! The last pass runs while the tasks are frozen or stopped. It makes the mirror equal to the directory, and fails if
 //! it finds a change that was made after it began. No pass writes to the directory or follows a symbolic link in it.
@@ -7,7 +7,8 @@
 //! Size and times alone miss changes: a second write through `mmap` changes no time until the page has been written
 //! back, and the clock of a file system is coarse. So a pass begins with `syncfs`, and a file is *settled* only if
 //! its `ctime` is more than a second older than that. A settled file with the same `ctime` is skipped. All other
-//! files are read, and compared by the hashes of their blocks.
+//! files are read, and compared by the hashes of their blocks. The mirror of a standby copy writes back single files
+//! in place of `syncfs`.
 
 use std::{
     collections::HashMap,
@@ -31,16 +32,23 @@ use crate::control::Control;
 
 pub(crate) const BLOCK_BYTES: usize = 128 << 10;
 /// Minimum time between a file's `ctime` and the start of a pass for the file to be settled.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const SETTLED_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of passes while the tasks run. There are fewer if little is left to read, or if that does not shrink.
-const PASSES_MAX: usize = 4;
+pub(crate) const PASSES_MAX: usize = 4;
 /// Amount of data that is small enough to be left to the last pass.
 const CONVERGED_BYTES_MAX: u64 = 32 << 20;
+
+/// Stands for a block whose content in the mirror is not known, so the next pass sends it.
+pub(crate) const UNKNOWN_HASH: [u8; 16] = [0; 16];
 
 /// Receives the changes of a pass. `write` and `punch` refer to the file of the last `open`.
 pub(crate) trait Mirror {
     /// Whether the mirror preserves hard links. If not, each name of a file is copied as a separate file.
     const KEEPS_LINKS: bool;
+    /// Whether the mirror preserves holes within a block. If not, `write` and `punch` always refer to one whole block.
+    const KEEPS_SMALL_HOLES: bool = true;
+    /// Size of the blocks that a pass compares.
+    const BLOCK_BYTES: usize = BLOCK_BYTES;
 
     /// Fails if the mirror has no room to grow by this many bytes.
     fn reserve(&mut self, bytes: u64) -> io::Result<()>;
@@ -49,7 +57,32 @@ pub(crate) trait Mirror {
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Turns a range of the file into a hole.
     fn punch(&mut self, offset: u64, length: usize) -> io::Result<()>;
-    fn change(&mut self, path: &Path, change: EntryChange<'_>) -> io::Result<()>;
+    fn change(&mut self, path: &Path, entry: &Entry, change: EntryChange<'_>) -> io::Result<()>;
+
+    /// Inspects a directory before the pass updates its entry.
+    fn enter(&mut self, _path: &Path, _entry: &mut Entry, _directory: &File) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns whether any later change to a file is certain to change this `ctime`.
+    fn is_settled(ctime: FileTime, settled_before: FileTime) -> bool {
+        ctime < settled_before
+    }
+
+    /// Returns whether the last pass must end early, and does so until it has ended. The entries then still describe
+    /// what the mirror has, so another pass can continue.
+    fn is_interrupted(&self) -> bool {
+        false
+    }
+
+    /// Handles a change that was made during the last pass.
+    fn found_other_writer(&mut self, path: &Path) -> io::Result<()> {
+        Err(io::Error::other(format!(
+            "{:?} has changed while the volume's tasks were frozen or stopped; stop \
+             whatever else writes to it, and try again",
+            Path::new("/").join(path).as_os_str()
+        )))
+    }
 }
 
 /// A file or a directory, in the state that the mirror has.
@@ -66,6 +99,8 @@ pub(crate) struct Entry {
     pub(crate) ctime: FileTime,
     /// True if any later change is certain to change the `ctime`.
     pub(crate) is_settled: bool,
+    /// Only a standby copy records this.
+    pub(crate) is_mount_point: bool,
     /// Offset and hash of each block with data, in order.
     pub(crate) blocks: Vec<(u64, [u8; 16])>,
     /// The entries of a directory, ordered by name.
@@ -85,10 +120,10 @@ pub(crate) struct Source {
     pub(crate) root: File,
     pub(crate) tree: Entry,
     /// If the volume is a single file, this is its name, and `root` is the directory that contains it.
-    single_file: Option<OsString>,
-    last_id: u64,
+    pub(crate) single_file: Option<OsString>,
+    pub(crate) last_id: u64,
     /// The random seed of the hashes. It keeps a task's clients from choosing blocks with equal hashes.
-    seed: u64,
+    pub(crate) seed: u64,
 }
 
 struct Pass<'a, M> {
@@ -115,6 +150,10 @@ pub(crate) fn now_minus(span: Duration) -> FileTime {
         i64::try_from(since.as_secs()).unwrap_or(i64::MAX),
         since.subsec_nanos(),
     )
+}
+
+pub(crate) fn hash_block(bytes: &[u8], seed: u64) -> [u8; 16] {
+    xxh3_128_with_seed(bytes, seed).to_le_bytes()
 }
 
 fn ctime(stat: &Metadata) -> FileTime {
@@ -209,7 +248,12 @@ impl Source {
     }
 
     /// Estimates the next pass for a mirror that has these entries.
-    fn pending(&self, mirrored: Option<&Entry>, keeps_links: bool) -> io::Result<PendingBytes> {
+    fn pending(
+        &self,
+        mirrored: Option<&Entry>,
+        keeps_links: bool,
+        block_bytes: usize,
+    ) -> io::Result<PendingBytes> {
         let mut pending = PendingBytes::default();
         measure(
             &self.root,
@@ -217,6 +261,7 @@ impl Source {
             self.single_file.as_deref(),
             mirrored,
             keeps_links,
+            block_bytes,
             &mut pending,
         )?;
         Ok(pending)
@@ -224,12 +269,14 @@ impl Source {
 
     /// Returns the disk space that the next pass takes in the mirror.
     pub(crate) fn growth<M: Mirror>(&self) -> io::Result<u64> {
-        Ok(self.pending(Some(&self.tree), M::KEEPS_LINKS)?.growth)
+        Ok(self
+            .pending(Some(&self.tree), M::KEEPS_LINKS, M::BLOCK_BYTES)?
+            .growth)
     }
 
     /// Returns the disk space that the content of all files takes.
     pub(crate) fn stored_bytes(&self) -> io::Result<u64> {
-        Ok(self.pending(None, true)?.read)
+        Ok(self.pending(None, true, BLOCK_BYTES)?.read)
     }
 
     /// Copies while tasks write, until another pass would not shorten the last one.
@@ -241,7 +288,7 @@ impl Source {
     ) -> io::Result<()> {
         let mut previous_bytes = u64::MAX;
         for passes_done in 0..PASSES_MAX {
-            let pending = self.pending(Some(&self.tree), M::KEEPS_LINKS)?;
+            let pending = self.pending(Some(&self.tree), M::KEEPS_LINKS, M::BLOCK_BYTES)?;
             mirror.reserve(pending.growth)?;
             let is_small_enough = passes_done > 0 && pending.read <= CONVERGED_BYTES_MAX;
             let has_stopped_shrinking = passes_done > 1 && pending.read >= previous_bytes;
@@ -259,7 +306,12 @@ impl Source {
     pub(crate) fn pass(&mut self, mirror: &mut impl Mirror, control: &Control) -> io::Result<()> {
         let settled_before = now_minus(SETTLED_AFTER);
         rustix::fs::syncfs(&self.root)?;
-        self.run(mirror, control, Some(settled_before))
+        self.run(
+            mirror,
+            control,
+            now_minus(Duration::ZERO),
+            Some(settled_before),
+        )
     }
 
     /// Makes the mirror equal to the directory. Fails if it finds a change that was made meanwhile.
@@ -269,13 +321,16 @@ impl Source {
         control: &Control,
     ) -> io::Result<()> {
         control.begin(0, 0);
-        self.run(mirror, control, None)
+        self.run(mirror, control, now_minus(Duration::ZERO), None)
     }
 
-    fn run(
+    /// Makes one pass. Without `settled_before` it is a last pass, and nothing may change after `began`. Otherwise the
+    /// caller or the mirror must write back each settled file before the pass reads it.
+    pub(crate) fn run<M: Mirror>(
         &mut self,
-        mirror: &mut impl Mirror,
+        mirror: &mut M,
         control: &Control,
+        began: FileTime,
         settled_before: Option<FileTime>,
     ) -> io::Result<()> {
         let mut pass = Pass {
@@ -284,10 +339,10 @@ impl Source {
             single_file: self.single_file.as_deref(),
             last_id: &mut self.last_id,
             seed: self.seed,
-            began: now_minus(Duration::ZERO),
+            began,
             settled_before,
             first_names: HashMap::new(),
-            buffer: vec![0; BLOCK_BYTES],
+            buffer: vec![0; M::BLOCK_BYTES],
         };
         let root = Path::new("");
         if self.single_file.is_none() {
@@ -300,12 +355,19 @@ impl Source {
             );
         }
         pass.children(&self.root, root, &mut self.tree.children)?;
-        self.tree.metadata = FileMetadata {
+        let metadata = FileMetadata {
             mode: FileType::Directory.as_raw_mode() | SINGLE_FILE_MODE,
             ..FileMetadata::default()
         };
-        pass.mirror
-            .change(root, EntryChange::SetMetadata(&self.tree.metadata))
+        if self.tree.metadata == metadata {
+            return Ok(());
+        }
+        self.tree.metadata = metadata;
+        pass.mirror.change(
+            root,
+            &self.tree,
+            EntryChange::SetMetadata(&self.tree.metadata),
+        )
     }
 }
 
@@ -316,6 +378,7 @@ fn measure(
     single_file: Option<&OsStr>,
     mirrored: Option<&Entry>,
     keeps_links: bool,
+    block_bytes: usize,
     pending: &mut PendingBytes,
 ) -> io::Result<()> {
     for listed in list_directory(directory, path, single_file)? {
@@ -330,13 +393,21 @@ fn measure(
                 unless_vanished(files::handle(directory, &name)).map_err(at(&path))?
                 && subdirectory.metadata()?.is_dir()
             {
-                measure(&subdirectory, &path, None, mirrored, keeps_links, pending)?;
+                measure(
+                    &subdirectory,
+                    &path,
+                    None,
+                    mirrored,
+                    keeps_links,
+                    block_bytes,
+                    pending,
+                )?;
             }
         } else if stat.is_file()
             && mirrored.is_none_or(|mirrored| !mirrored.is_link && !mirrored.is_unchanged(&stat))
         {
             let names = if keeps_links { stat.nlink().max(1) } else { 1 };
-            let copied = mirrored.map_or(0, |mirrored| mirrored.blocks.len() * BLOCK_BYTES) as u64;
+            let copied = mirrored.map_or(0, |mirrored| mirrored.blocks.len() * block_bytes) as u64;
             pending.read += stat.len().min(stat.blocks() * 512) / names;
             pending.growth += (stat.blocks() * 512).saturating_sub(copied) / names;
         }
@@ -360,10 +431,14 @@ impl<M: Mirror> Pass<'_, M> {
             .peekable();
         let mut has_changed = false;
         for listed in &listing {
+            if self.mirror.is_interrupted() {
+                entries.extend(mirrored);
+                return Ok(has_changed);
+            }
             let name = listed.file_name();
             while let Some(removed) = mirrored.next_if(|entry| entry.name < name) {
                 self.mirror
-                    .change(&path.join(removed.name), EntryChange::Remove)?;
+                    .change(&path.join(&removed.name), &removed, EntryChange::Remove)?;
                 has_changed = true;
             }
             let previous = mirrored.next_if(|entry| entry.name == name);
@@ -379,7 +454,7 @@ impl<M: Mirror> Pass<'_, M> {
         }
         for removed in mirrored {
             self.mirror
-                .change(&path.join(removed.name), EntryChange::Remove)?;
+                .change(&path.join(&removed.name), &removed, EntryChange::Remove)?;
             has_changed = true;
         }
         Ok(has_changed)
@@ -405,8 +480,8 @@ impl<M: Mirror> Pass<'_, M> {
             return Ok(previous);
         }
         let Some(handle) = unless_vanished(files::handle(directory, &listed.file_name()))? else {
-            if previous.is_some() {
-                self.mirror.change(path, EntryChange::Remove)?;
+            if let Some(removed) = &previous {
+                self.mirror.change(path, removed, EntryChange::Remove)?;
             }
             return Ok(None);
         };
@@ -421,19 +496,20 @@ impl<M: Mirror> Pass<'_, M> {
             Some((id, _)) => entry.is_link && entry.id == *id,
             None => entry.can_become(&stat),
         };
-        if previous.as_ref().is_some_and(|entry| !is_reusable(entry)) {
-            previous = None;
-            self.mirror.change(path, EntryChange::Remove)?;
+        if let Some(removed) = previous.take_if(|entry| !is_reusable(entry)) {
+            self.mirror.change(path, &removed, EntryChange::Remove)?;
         }
         if let Some((id, first_path)) = first_name {
-            if previous.is_none() {
-                self.mirror.change(path, EntryChange::Link(first_path))?;
-            }
-            return Ok(Some(Entry {
+            let link = Entry {
                 id: *id,
                 is_link: true,
                 ..Entry::default()
-            }));
+            };
+            if previous.is_none() {
+                self.mirror
+                    .change(path, &link, EntryChange::Link(first_path))?;
+            }
+            return Ok(Some(link));
         }
         let is_new = previous.is_none();
         *self.last_id += 1;
@@ -457,17 +533,22 @@ impl<M: Mirror> Pass<'_, M> {
         entry: &mut Entry,
         is_new: bool,
     ) -> io::Result<()> {
+        if stat.is_dir() {
+            self.mirror.enter(path, entry, handle)?;
+        }
         let mut has_changed = !entry.is_unchanged(stat);
         if has_changed {
             entry.metadata = FileMetadata::read(handle, stat)?;
             entry.inode = stat.ino();
             entry.links = stat.nlink();
             entry.ctime = ctime(stat);
-            entry.is_settled = self.settled_before.is_some_and(|limit| entry.ctime < limit);
+            entry.is_settled = self
+                .settled_before
+                .is_some_and(|limit| M::is_settled(entry.ctime, limit));
         }
         if is_new {
             self.mirror
-                .change(path, EntryChange::Create(&entry.metadata))?;
+                .change(path, entry, EntryChange::Create(&entry.metadata))?;
         }
         if stat.is_dir() {
             has_changed |= self.children(handle, path, &mut entry.children)?;
@@ -485,24 +566,20 @@ impl<M: Mirror> Pass<'_, M> {
             let changed_at = ctime(&handle.metadata()?);
             // A time in the future is no new change. It comes from a clock that was set back.
             if self.began < changed_at && changed_at <= now_minus(Duration::ZERO) {
-                return Err(io::Error::other(format!(
-                    "{:?} has changed while the volume's tasks were frozen or stopped; stop \
-                     whatever else writes to it, and try again",
-                    Path::new("/").join(path).as_os_str()
-                )));
+                self.mirror.found_other_writer(path)?;
             }
         }
         self.mirror
-            .change(path, EntryChange::SetMetadata(&entry.metadata))
+            .change(path, entry, EntryChange::SetMetadata(&entry.metadata))
     }
 
     /// Sends the blocks of a file whose hashes differ from those in the entry, and punches holes where the file no
     /// longer has data. Holes are not read.
     fn blocks(&mut self, file: &File, entry: &mut Entry) -> io::Result<()> {
         let size = entry.metadata.size;
-        let block = BLOCK_BYTES as u64;
+        let block = M::BLOCK_BYTES as u64;
         let length_at =
-            |offset: u64| usize::try_from((size - offset).min(block)).unwrap_or(BLOCK_BYTES);
+            |offset: u64| usize::try_from((size - offset).min(block)).unwrap_or(M::BLOCK_BYTES);
         let seek_to = |from| match seek(file, from) {
             Err(Errno::NXIO) => Ok(u64::MAX),
             result => result,
@@ -515,6 +592,14 @@ impl<M: Mirror> Pass<'_, M> {
         // The range of data that the file system has reported last.
         let mut extent = 0..0;
         while offset < size {
+            if self.mirror.is_interrupted() {
+                entry.blocks.extend(mirrored);
+                // If the file has shrunk, the mirror has cut off a part of this block.
+                if let Some((_, hash)) = entry.blocks.last_mut() {
+                    *hash = UNKNOWN_HASH;
+                }
+                return Ok(());
+            }
             if extent.end <= offset {
                 let start = seek_to(SeekFrom::Data(offset))?;
                 if start >= size {
@@ -526,7 +611,7 @@ impl<M: Mirror> Pass<'_, M> {
             while let Some((stale_offset, _)) =
                 mirrored.next_if(|(block_offset, _)| *block_offset < offset)
             {
-                self.mirror.punch(stale_offset, BLOCK_BYTES)?;
+                self.mirror.punch(stale_offset, M::BLOCK_BYTES)?;
             }
             let bytes = &mut self.buffer[..length_at(offset)];
             match file.read_exact_at(bytes, offset) {
@@ -534,10 +619,11 @@ impl<M: Mirror> Pass<'_, M> {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => bytes.fill(0),
                 result => result?,
             }
-            let hash = xxh3_128_with_seed(bytes, self.seed).to_ne_bytes();
+            let hash = hash_block(bytes, self.seed);
             let previous = mirrored.next_if(|(block_offset, _)| *block_offset == offset);
             if previous != Some((offset, hash)) {
-                if extent.start <= offset && offset + bytes.len() as u64 <= extent.end {
+                let is_dense = extent.start <= offset && offset + bytes.len() as u64 <= extent.end;
+                if is_dense || !M::KEEPS_SMALL_HOLES {
                     self.mirror.write(offset, bytes)?;
                 } else {
                     self.mirror.punch(offset, bytes.len())?;

@@ -103,7 +103,7 @@ impl Mirror for Staging {
         files::punch_hole(self.file()?, offset, length)
     }
 
-    fn change(&mut self, _: &Path, _: EntryChange<'_>) -> io::Result<()> {
+    fn change(&mut self, _: &Path, _: &Entry, _: EntryChange<'_>) -> io::Result<()> {
         Ok(())
     }
 }

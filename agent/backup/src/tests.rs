@@ -25,7 +25,7 @@ use crate::{
     transfer::{Message, Sender},
 };
 
-const PATHS: [&str; 6] = ["a", "b", "c", "a/a", "a/b", "c/a"];
+pub(crate) const PATHS: [&str; 6] = ["a", "b", "c", "a/a", "a/b", "c/a"];
 
 fn job_for(to: &Path) -> v1::VolumeJob {
     v1::VolumeJob {
@@ -44,12 +44,12 @@ fn connect(to: &Path) -> (Sender, JoinHandle<Result<()>>) {
 }
 
 /// In memory, because each pass syncs the file system.
-fn directory() -> tempfile::TempDir {
+pub(crate) fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap()
 }
 
 /// Returns the metadata, the hash of the content and the first name of each file.
-fn describe(root: &Path) -> BTreeMap<PathBuf, (FileMetadata, u128, PathBuf)> {
+pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, (FileMetadata, u128, PathBuf)> {
     let mut found = BTreeMap::new();
     let mut names = BTreeMap::new();
     let mut pending = vec![PathBuf::new()];
@@ -77,7 +77,7 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, (FileMetadata, u128, PathBuf)> {
     found
 }
 
-fn edit(path: &Path, other: &Path, kind: u8, number: u64) -> io::Result<()> {
+pub(crate) fn edit(path: &Path, other: &Path, kind: u8, number: u64) -> io::Result<()> {
     let open = || {
         File::options()
             .write(true)
@@ -191,7 +191,7 @@ impl Mirror for Writer {
     fn punch(&mut self, _: u64, _: usize) -> io::Result<()> {
         Ok(())
     }
-    fn change(&mut self, _: &Path, _: EntryChange<'_>) -> io::Result<()> {
+    fn change(&mut self, _: &Path, _: &Entry, _: EntryChange<'_>) -> io::Result<()> {
         Ok(())
     }
 

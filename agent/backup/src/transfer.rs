@@ -13,7 +13,7 @@ use std::{
 
 use muster_files::{self as files, Destination, EntryChange, FileMetadata};
 use muster_proto::v1::{self, volume_job_status::State};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     Result,
@@ -90,10 +90,7 @@ impl Sender {
     }
 
     pub(crate) fn send(&mut self, message: &Message) -> io::Result<()> {
-        let bytes = rmp_serde::to_vec(message).map_err(io::Error::other)?;
-        self.0
-            .write_all(&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes())?;
-        self.0.write_all(&bytes)
+        write_message(&mut self.0, message).map(drop)
     }
 
     /// Returns when everything is on the receiver's disk.
@@ -131,7 +128,7 @@ impl Mirror for Sender {
         self.send(&Message::Punch { offset, length })
     }
 
-    fn change(&mut self, path: &Path, change: EntryChange<'_>) -> io::Result<()> {
+    fn change(&mut self, path: &Path, _: &Entry, change: EntryChange<'_>) -> io::Result<()> {
         self.send(&match change {
             EntryChange::Create(metadata) => Message::Create(path.into(), metadata.clone()),
             EntryChange::Link(first) => Message::Link(path.into(), first.into()),
@@ -143,7 +140,7 @@ impl Mirror for Sender {
     }
 }
 
-fn malformed() -> io::Error {
+pub(crate) fn malformed() -> io::Error {
     io::Error::other(
         "the other node has sent an unknown message; run the same version of muster on both",
     )
@@ -161,7 +158,7 @@ pub(crate) fn receive(job: &v1::VolumeJob, socket: impl Read + Write) -> Result<
     let mut block = vec![0; BLOCK_BYTES];
     loop {
         let destination = destinations.get_mut(index).ok_or_else(malformed)?;
-        match read_message(&mut socket)? {
+        match read_message::<Message>(&mut socket)? {
             Message::Volume(next) => index = next,
             Message::Reserve(bytes) => destination.reserve(bytes)?,
             Message::Create(path, metadata) => {
@@ -200,7 +197,16 @@ pub(crate) fn receive(job: &v1::VolumeJob, socket: impl Read + Write) -> Result<
     }
 }
 
-fn read_message(socket: &mut impl Read) -> io::Result<Message> {
+/// Returns the number of bytes written.
+pub(crate) fn write_message(output: &mut dyn Write, message: &impl Serialize) -> io::Result<usize> {
+    let bytes = rmp_serde::to_vec(message).map_err(io::Error::other)?;
+    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes();
+    output.write_all(&length)?;
+    output.write_all(&bytes)?;
+    Ok(length.len() + bytes.len())
+}
+
+pub(crate) fn read_message<M: DeserializeOwned>(socket: &mut dyn Read) -> io::Result<M> {
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
     let length = u32::from_be_bytes(length) as usize;

@@ -15,6 +15,6 @@ pub use self::{
     destination::{Destination, EntryChange},
     handle::{DEPTH_MAX, at, handle, handle_below, path_of},
     metadata::{FileMetadata, FileTime, SELINUX_LABEL, time},
-    space::{CHECK_BYTES, check_room, punch_hole, write_sparse},
+    space::{CHECK_BYTES, check_room, is_disk_full, punch_hole, write_sparse},
     walk::{WalkStep, WalkedEntry, is_of_kernel, walk},
 };

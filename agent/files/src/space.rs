@@ -1,6 +1,6 @@
 //! Holes in files, and room on the disk.
 
-use std::{fs::File, io, os::unix::fs::FileExt};
+use std::{error::Error, fmt, fs::File, io, os::unix::fs::FileExt};
 
 use muster_types::show;
 use rustix::{
@@ -14,6 +14,29 @@ const PAGE_BYTES: usize = 4 << 10;
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// Interval between two checks that the disk is not about to be full.
 pub const CHECK_BYTES: usize = 4 << 20;
+
+/// The error of [`check_room`], with its message.
+#[derive(Debug)]
+struct NoRoomError(String);
+
+impl fmt::Display for NoRoomError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl Error for NoRoomError {}
+
+/// Returns whether the error comes from a full disk, or from [`check_room`].
+#[must_use]
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    ) || error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<NoRoomError>())
+}
 
 /// Writes all pages that have other bytes than zeros.
 pub fn write_sparse(
@@ -61,9 +84,9 @@ pub fn check_room(directory: &File, bytes: u64, or: &str) -> io::Result<()> {
     if bytes <= free {
         return Ok(());
     }
-    Err(io::Error::other(format!(
+    Err(io::Error::other(NoRoomError(format!(
         "the copy needs {} more, and the disk has room for {}; make room there, or {or}",
         show::bytes(bytes),
         show::bytes(free)
-    )))
+    ))))
 }
