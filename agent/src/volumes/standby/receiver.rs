@@ -199,7 +199,13 @@ impl RoundReceiver {
         let record = volumes
             .prepare_copy(&order, self.host.node, has_missed_files)
             .await?;
-        self.status.send_modify(|status| status.is_prepared = true);
+        self.status.send_modify(|status| {
+            // An earlier failure was then one of the preparation, and the first round may take hours.
+            if !status.is_prepared {
+                status.failure = None;
+            }
+            status.is_prepared = true;
+        });
         let job = volumes.copies.job(order.id, &record, Action::ReceiveRounds);
         let (mut process, data) = VolumeProcess::start(&job).await.map_err(other_failure)?;
         let connection_lost = async {
