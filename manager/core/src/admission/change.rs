@@ -194,7 +194,7 @@ impl Change {
     }
 
     /// Finds the standbys that end because their settings are left out. `standby: false` is consent to that.
-    fn lost_standbys(&self, state: &State) -> Vec<DataEffect> {
+    pub(crate) fn lost_standbys(&self, state: &State) -> Vec<DataEffect> {
         if state.standbys().is_empty() {
             return Vec::new();
         }

@@ -430,18 +430,21 @@ fn build_plan(
     let tasks = simulation.map(Simulation::finish).unwrap_or_default();
     let before = service_specs(current);
     let after = service_specs(comparison.target);
+    let change = Change {
+        stack: Some(stack.to_owned()),
+        is_rollback: comparison.is_rollback,
+        objects: changes,
+        new_networks,
+    };
+    let mut data_effects = effects::of_change(state, &before, &after, comparison.is_rollback);
+    data_effects.extend(change.lost_standbys(state));
     Ok(StackPlan {
-        change: Change {
-            stack: Some(stack.to_owned()),
-            is_rollback: comparison.is_rollback,
-            objects: changes,
-            new_networks,
-        },
+        change,
         tasks,
         stopped_first,
         result,
         notes,
-        data_effects: effects::of_change(state, &before, &after, comparison.is_rollback),
+        data_effects,
         skipped_jobs,
         returns_to: None,
         begin,
