@@ -28,6 +28,7 @@ use muster_types::{
     node::{EngineHealth, NodeDescription, NodeSpec, NodeState},
     observation::NodeObservation,
     resources::{NANO_CPUS_PER_CORE, Resources},
+    standby::StandbyReport,
     time::Timestamp,
     version::Term,
 };
@@ -315,6 +316,10 @@ impl World {
             .unwrap_or_default();
         change(&mut observation);
         self.liveness.observe(node_id(node), &observation.into());
+    }
+
+    pub(crate) fn report_standbys(&mut self, node: NodeId, report: StandbyReport) {
+        self.liveness.note_standby(node, report, self.now);
     }
 
     /// Lets the first node report the memory of one task.
