@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A standby is added, replaced or removed only while its primary is ready. So the copy of a lost host outlives the
 //!   removal of its stack, of its settings and of its primary.
-//! - A deployment changes only the settings of a standby until it is over. One that is rolled back thus costs no copy.
+//! - A deployment replaces no standby until it is over. One that is rolled back thus costs no copy.
 
 mod placement;
 mod promotion;
@@ -139,7 +139,7 @@ fn node_of_new_standby(view: ClusterView<'_>, group: &StandbyGroup) -> Option<No
         .keys()
         .filter_map(|name| state.volumes().get(name));
     let is_settled = is_serving(view, group.primary)
-        && !is_deploying(state, &group.stack)
+        && !awaits_deployment(state, group)
         && standbys::replacing_operation(state, &group.volumes).is_none()
         && volumes
             .all(|volume| volume.content == ExpectedContent::Marked && is_intact(state, volume));
@@ -181,6 +181,13 @@ fn is_serving(view: ClusterView<'_>, node: NodeId) -> bool {
     view.state.node(node).is_some()
         && view.liveness.of(node) == NodeState::Ready
         && !view.liveness.shutting_down().contains(&node)
+}
+
+/// Returns whether a deployment may still change the group. An update can last long, so it delays no missing standby.
+fn awaits_deployment(state: &State, group: &StandbyGroup) -> bool {
+    state.stack(&group.stack).is_some_and(|stack| {
+        stack.is_active() && (group.standby(state).is_some() || stack.last_deployed().is_none())
+    })
 }
 
 fn is_deploying(state: &State, stack: &str) -> bool {

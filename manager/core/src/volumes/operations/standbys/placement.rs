@@ -9,6 +9,7 @@ use muster_types::{
     id::NodeId,
     node::{Availability, EngineHealth},
     standby::Standby,
+    volume::VolumeCopy,
 };
 
 use super::is_serving;
@@ -36,6 +37,10 @@ pub enum NoStandby {
     Settings(String),
     #[error("the cluster has no second node; add one with `muster join-token worker`")]
     SingleNode,
+    #[error(
+        "the daemon cannot read the files of volume {0}; run it as root on the host of its engine"
+    )]
+    Unreadable(String),
     /// Has the reasons of the other nodes.
     #[error(
         "no other node can run its tasks: {0}; add a node, make room or change the constraints"
@@ -52,6 +57,11 @@ pub fn choose(view: ClusterView<'_>, group: &StandbyGroup) -> Result<NodeId, NoS
     group.settings.check().map_err(NoStandby::Settings)?;
     if state.nodes().all(|node| node.id == group.primary) {
         return Err(NoStandby::SingleNode);
+    }
+    for name in group.volumes.keys() {
+        if state.volumes().copy(name, group.primary) == Some(VolumeCopy::Unreadable) {
+            return Err(NoStandby::Unreadable(name.clone()));
+        }
     }
     let tied = VolumeGroup::of_all(state, group.volumes.keys().cloned().collect());
     let mut nodes = tied.targets(view).map_err(|error| {
