@@ -494,12 +494,13 @@ fn a_freeze_ends_at_its_limit_and_does_not_wait_for_the_network() {
     .unwrap();
     assert!(is_expired.load(Ordering::SeqCst));
 
-    // An attempt without time commits nothing, and the next one succeeds.
-    hosts.write("db/table", 0, &[1; 2_000]);
+    // An attempt whose tasks do not freeze in time commits nothing, and the next one succeeds.
+    fs::write(hosts.path("cgroup.events"), "frozen 0").unwrap();
+    hosts.write("db/table", 0, &[1; 100]);
     let mut request = v1::RoundRequest {
         step: Step::Capture.into(),
         freezers: freezers.clone(),
-        max_pause_ms: 0,
+        max_pause_ms: 20,
         token: 1,
     };
     let mut connection = hosts.connect();
@@ -508,6 +509,7 @@ fn a_freeze_ends_at_its_limit_and_does_not_wait_for_the_network() {
         Event::PauseExceeded
     );
     assert_eq!(state(), "THAWED");
+    fs::remove_file(hosts.path("cgroup.events")).unwrap();
     request.max_pause_ms = 600_000;
     assert_eq!(
         connection.sender.carry_out(&request).unwrap().event(),
@@ -517,7 +519,7 @@ fn a_freeze_ends_at_its_limit_and_does_not_wait_for_the_network() {
     assert_eq!(hosts.standby(), hosts.primary());
 
     // This receiver sends its manifest, and never reads. The socket has no room for the changes.
-    hosts.write("db/table", 0, &[2; 2_000]);
+    hosts.write("db/table", 0, &[2; 100]);
     let (near, mut far) = UnixStream::pair().unwrap();
     let (header, _) = CopyStorage::lock(&hosts.job).unwrap().resume().unwrap();
     write_message(&mut far, &header).unwrap();
