@@ -220,7 +220,7 @@ impl Simulation {
         }
         // The state may have the tasks of a dry run, and of the changes that were pending after it.
         self.ids = SequentialIds(2 * WORK_MAX as u128);
-        self.dirty = slots_of_nodes(&self.state, nodes);
+        self.dirty.add(slots_of_nodes(&self.state, nodes));
         self.work_left = *budget;
         self.settle();
         *budget = self.work_left;

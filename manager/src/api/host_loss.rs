@@ -92,7 +92,8 @@ impl LossChecks {
             is_quick: request.is_quick,
             voters: self.handle.voters(),
             unprobed: self.handle.unprobed(&state),
-            images: BTreeMap::new(),
+            routes: self.handle.route_table(&state),
+            ..LossQuery::default()
         };
         let losses = self.check_with_images(&state, query).await?;
         let names = NodeNames::new(&state);
@@ -269,6 +270,10 @@ impl LossChecks {
     }
 }
 
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 fn on_the_wire(effect: LossEffect, now: Timestamp) -> v1::LossEffect {
     let (summary, next_step) = effect.describe(now);
     let outcome = match effect.outcome {
@@ -281,12 +286,24 @@ fn on_the_wire(effect: LossEffect, now: Timestamp) -> v1::LossEffect {
         Outcome::Overloads => loss_effect::Outcome::Overloads,
         Outcome::Stops => loss_effect::Outcome::Stops,
     };
+    let failover = if let Some(LossCause::Failover(forecast)) = &effect.cause {
+        Some(v1::FailoverForecast {
+            node: forecast.node.clone(),
+            age_ms: millis(forecast.age),
+            outage_ms: millis(forecast.outage),
+            loss_ms: millis(forecast.loss),
+            loss_if_cut_off_ms: millis(forecast.loss_if_cut_off),
+        })
+    } else {
+        None
+    };
     let (service, volume) = match effect.subject {
-        LossSubject::Cluster => Default::default(),
+        LossSubject::Cluster | LossSubject::Stack(_) => Default::default(),
         LossSubject::Service(name) => (name, String::new()),
         LossSubject::Volume(name) => (String::new(), name),
     };
     v1::LossEffect {
+        failover,
         outcome: outcome.into(),
         service,
         volume,

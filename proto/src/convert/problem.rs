@@ -1,8 +1,10 @@
 //! Problems. Each field of a cause travels in the wire field of the same name.
 
+mod standby;
+
 use muster_types::{
     endpoint::ClosedPort,
-    problem::{LastBackup, Problem, ProblemCause, ProblemSubject},
+    problem::{LastBackup, Problem, ProblemCause, ProblemSubject, StandbyGap},
     time::Timestamp,
 };
 
@@ -38,6 +40,24 @@ impl CauseField<Option<v1::ClosedPort>> for ClosedPort {
         Some(self.into())
     }
     fn from_wire(name: &str, wire: Option<v1::ClosedPort>) -> Result<Self> {
+        field::required(name, wire)
+    }
+}
+
+impl CauseField<Option<u64>> for Option<Timestamp> {
+    fn to_wire(&self) -> Option<u64> {
+        self.map(Timestamp::millis)
+    }
+    fn from_wire(name: &str, wire: Option<u64>) -> Result<Self> {
+        wire.map(|wire| field::timestamp(name, wire)).transpose()
+    }
+}
+
+impl CauseField<Option<v1::StandbyGap>> for StandbyGap {
+    fn to_wire(&self) -> Option<v1::StandbyGap> {
+        Some(self.into())
+    }
+    fn from_wire(name: &str, wire: Option<v1::StandbyGap>) -> Result<Self> {
         field::required(name, wire)
     }
 }
@@ -121,7 +141,11 @@ causes! {
     VolumeSuperseded { node }
     VolumeInaccessible { node }
     VolumeWritersUnknown { node }
-    VolumeMissedWrites { node }
+    VolumeMissedWrites { node, lost_from, lost_until }
+    StandbyMissing { standby }
+    StandbyBehind { standby }
+    FailoverPending { standby }
+    FailoverBlocked { standby }
     DataNotKept { node, detail }
     SecondWriter { detail }
     ReplicasShareData { detail }

@@ -8,9 +8,13 @@ mod display;
 mod incident;
 mod kind;
 mod protection;
+mod standby;
 mod text;
 
-pub use self::incident::Incident;
+pub use self::{
+    incident::Incident,
+    standby::{StandbyGap, StandbyObstacle},
+};
 use crate::{endpoint::ClosedPort, time::Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -249,6 +253,25 @@ pub enum ProblemCause {
     /// The node was away while the volume got other data. Its copy has writes that exist nowhere else.
     VolumeMissedWrites {
         node: String,
+        /// The period of those writes, if a promotion has left them behind.
+        lost_from: Option<Timestamp>,
+        lost_until: Option<Timestamp>,
+    },
+    /// The stack wants a standby copy, and no node can keep one.
+    StandbyMissing {
+        standby: StandbyGap,
+    },
+    /// The copy is too old, or gets no rounds.
+    StandbyBehind {
+        standby: StandbyGap,
+    },
+    /// The primary is lost, and the copy takes its place after a wait.
+    FailoverPending {
+        standby: StandbyGap,
+    },
+    /// The copy does not take the place of the primary, or would not if that were lost.
+    FailoverBlocked {
+        standby: StandbyGap,
     },
     /// The node has failed to keep the data that the service's only task has in a volume without a name. `detail` names
     /// the directories and the error.
@@ -452,10 +475,14 @@ impl ProblemCause {
             | Self::VolumeSuperseded { node }
             | Self::VolumeInaccessible { node }
             | Self::VolumeWritersUnknown { node }
-            | Self::VolumeMissedWrites { node }
+            | Self::VolumeMissedWrites { node, .. }
             | Self::DataNotKept { node, .. }
             | Self::VolumeForeignWriter { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
+            Self::StandbyMissing { standby }
+            | Self::FailoverPending { standby }
+            | Self::FailoverBlocked { standby } => std::slice::from_ref(&standby.primary),
+            Self::StandbyBehind { standby } => std::slice::from_ref(&standby.node),
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }
             | Self::NodeDown

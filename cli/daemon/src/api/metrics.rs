@@ -11,13 +11,14 @@ mod node;
 mod raft;
 mod routes;
 mod services;
+mod standbys;
 mod tally;
 
 use std::{future::pending, net::SocketAddr, sync::Arc};
 
 use anyhow::Context;
 use exposition::Exposition;
-use muster_core::state::State;
+use muster_core::{cluster::liveness::ClusterView, state::State};
 use muster_raft::platform::{Platform, Space};
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -100,7 +101,14 @@ impl Exporter {
             let state = manager.replica().read(State::clone);
             self.tally.write(&mut out, &state);
             if raft.is_leader {
-                cluster::write(&mut out, &state, &manager.leases().liveness());
+                let liveness = manager.leases().liveness();
+                cluster::write(&mut out, &state, &liveness);
+                let view = ClusterView {
+                    state: &state,
+                    liveness: &liveness,
+                    now: crate::clock::now(),
+                };
+                standbys::write(&mut out, view);
                 backups::write(&mut out, &state, crate::clock::now());
                 routes::write_certificates(
                     &mut out,

@@ -18,6 +18,7 @@ const INTERVAL: Range<Duration> = Duration::from_mins(1)..Duration::from_mins(10
 fn outcome(effect: &v1::LossEffect) -> (Tone, &'static str) {
     let (tone, word) = match effect.outcome() {
         Outcome::Continues => (Tone::Good, "continues"),
+        Outcome::Restarts if effect.failover.is_some() => (Tone::Good, "fails over"),
         Outcome::Restarts => (Tone::Good, "restarts"),
         Outcome::Fewer => (Tone::Busy, "fewer replicas"),
         Outcome::DataUnavailable => (Tone::Busy, "data unavailable"),
@@ -54,6 +55,7 @@ let mut effects: Vec<_> = effects.into_iter().collect();
         let effects = effects.into_iter().map(|(loss, effect)| {
             vec![
                 match (effect.service.as_str(), effect.volume.as_str()) {
+                    ("", "") if effect.stack.is_some() => Cell::Link("stacks", effect.stack()),
                     ("", "") => Cell::text("cluster"),
                     ("", volume) => Cell::Link("volumes", volume),
                     (service, _) => Cell::Link("services", service),

@@ -1,14 +1,18 @@
 //! Predicts what the loss of each host would do, for `cluster check`, for plans and for `survives-host-loss`.
 //!
 //! The real planner runs on a copy of the state in which the host is down. This module adds only what the planner does
-//! not know: the quorum, images and paths on the nodes, measured memory, and backups. What it cannot know is
-//! [`Outcome::Unknown`].
+//! not know: the quorum, images and paths on the nodes, measured memory, backups and standby copies. What it cannot know
+//! is [`Outcome::Unknown`].
 
 mod change;
 mod effect;
 mod services;
+mod standbys;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_types::{
     backup::StoreLocation,
@@ -16,19 +20,21 @@ use muster_types::{
     node::NodeState,
     placement::NodeField,
     problem::{Problem, ProblemCause, SubjectKind},
+    route::table::RouteTable,
     stack::owner,
     time::Timestamp,
 };
 
+use self::standbys::StandbyLoss;
 pub use self::{
     change::{LossError, admit, warnings},
-    effect::{LossCause, LossEffect, LossSubject, Outcome},
+    effect::{FailoverForecast, LossCause, LossEffect, LossSubject, Outcome},
 };
 use crate::{
     cluster::liveness::ClusterView,
     services::constraints::field,
     state::{BackupSubject, State},
-    volumes,
+    volumes::{self, standbys::StandbyGroup},
 };
 
 /// Maximum work of a check, in planned slots, and of one that nobody has asked for.
@@ -46,6 +52,10 @@ pub struct LossQuery {
     pub unprobed: BTreeSet<NodeId>,
     /// Whether a node's engine has the image of a service, as far as it was queried.
     pub images: BTreeMap<(ServiceId, NodeId), bool>,
+    /// Gives a stack that fails over the names that its clients know.
+    pub routes: Arc<RouteTable>,
+    /// Each stack with `max_loss` counts as having a current copy, if a node can keep one.
+    pub assumes_copies: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +75,14 @@ pub fn can_group(state: &State, by: &NodeField) -> bool {
 /// Returns the losses in order of their names. Nodes that are down stay down in each of them.
 #[must_use]
 pub fn check(view: ClusterView<'_>, query: &LossQuery) -> Vec<HostLoss> {
-    let state = view.state;
+    let future = if query.assumes_copies {
+        standbys::with_future_standbys(view)
+    } else {
+        None
+    };
+    let state = future.as_ref().unwrap_or(view.state);
+    let view = ClusterView { state, ..view };
+    let standby_groups = volumes::standbys::groups(state);
     let mut groups = BTreeMap::<_, BTreeSet<NodeId>>::new();
     for node in state
         .nodes()
@@ -89,7 +106,8 @@ pub fn check(view: ClusterView<'_>, query: &LossQuery) -> Vec<HostLoss> {
     let losses = groups.into_iter().map(|(name, nodes)| {
         let effects = match unseen {
             Some(node) => Err(LossCause::NodeUnseen(volumes::node_name(state, node.id))),
-            None => effects(view, query, &nodes, &mut budget).ok_or(LossCause::TooLarge),
+            None => effects(view, query, &standby_groups, &nodes, &mut budget)
+                .ok_or(LossCause::TooLarge),
         };
         let effects =
             effects.unwrap_or_else(|cause| vec![LossEffect::of_cluster(Outcome::Unknown, cause)]);
@@ -106,6 +124,7 @@ pub fn check(view: ClusterView<'_>, query: &LossQuery) -> Vec<HostLoss> {
 fn effects(
     view: ClusterView<'_>,
     query: &LossQuery,
+    standby_groups: &[StandbyGroup],
     lost: &BTreeSet<NodeId>,
     budget: &mut usize,
 ) -> Option<Vec<LossEffect>> {
@@ -119,7 +138,8 @@ fn effects(
         .filter(|(node, works)| **works && !lost.contains(node))
         .count();
     let has_quorum = 2 * left > voters;
-    let mut effects = services::effects(view, query, lost, has_quorum, budget)?;
+    let standbys = StandbyLoss::of(view, query, standby_groups, lost, has_quorum);
+    let mut effects = services::effects(view, query, lost, &standbys, has_quorum, budget)?;
     if !has_quorum {
         let cause = LossCause::Quorum {
             left,
@@ -128,15 +148,23 @@ fn effects(
         };
         effects.push(LossEffect::of_cluster(Outcome::Stops, cause));
     }
-    effects.extend(of_data(state, lost));
+    effects.extend(of_data(state, lost, &standbys));
+    let of_stacks = standbys.into_effects(view, query, &effects);
+    effects.extend(of_stacks);
     effects.sort_by(|one, other| (other.outcome, &one.subject).cmp(&(one.outcome, &other.subject)));
     Some(effects)
 }
 
-fn of_data(state: &State, lost: &BTreeSet<NodeId>) -> impl Iterator<Item = LossEffect> {
+fn of_data(
+    state: &State,
+    lost: &BTreeSet<NodeId>,
+    standbys: &StandbyLoss<'_>,
+) -> impl Iterator<Item = LossEffect> {
     let operations = state.operations();
     let there = state.volumes().pinned().filter(|volume| {
-        volume.content.has_data() && volume.node.is_some_and(|node| lost.contains(&node))
+        volume.content.has_data()
+            && volume.node.is_some_and(|node| lost.contains(&node))
+            && !standbys.keeps(&volume.name)
     });
     there.map(|volume| {
         let record = operations.record(&BackupSubject::Volume(volume.name.clone()));
@@ -202,6 +230,7 @@ pub fn problems(losses: &[HostLoss], now: Timestamp) -> Vec<Problem> {
     let problems = gaps.into_values().map(|(effect, nodes)| {
         let (kind, name) = match &effect.subject {
             LossSubject::Cluster => (SubjectKind::Cluster, ""),
+            LossSubject::Stack(name) => (SubjectKind::Stack, name.as_str()),
             LossSubject::Service(name) => (SubjectKind::Service, name.as_str()),
             LossSubject::Volume(name) => (SubjectKind::Volume, name.as_str()),
         };

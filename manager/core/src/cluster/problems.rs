@@ -11,6 +11,7 @@ mod nodes;
 mod observed;
 mod routes;
 mod services;
+pub(crate) mod standbys;
 mod writers;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -31,7 +32,7 @@ use muster_types::{
 };
 
 use crate::{
-    cluster::liveness::Liveness,
+    cluster::liveness::{ClusterView, Liveness},
     services::progress::Down,
     state::{BackupSubject, State},
     volumes::{
@@ -97,6 +98,12 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.retain(|problem| !is_part_of_deployment(state, problem));
     problems.extend(state.stacks().filter_map(of_stack));
     problems.extend(of_volumes(state, facts, &down));
+    let view = ClusterView {
+        state,
+        liveness: facts.liveness,
+        now: facts.now,
+    };
+    standbys::add(view, &mut problems);
     problems.extend(writers::problems(state));
     problems.extend(of_foreign_writers(state, facts));
     problems.extend(of_missed_writes(state, facts));
@@ -304,14 +311,16 @@ fn of_failed_pins(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
 fn of_missed_writes(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let problems = facts.missed_writes.iter().filter_map(|(node, name)| {
         let volume = state.volumes().get(name)?;
-        let node = facts.node_name(*node);
+        let lost = state.standbys().lost_period(name);
+        let lost = lost.filter(|lost| lost.node == *node);
+        let cause = ProblemCause::VolumeMissedWrites {
+            node: facts.node_name(*node),
+            lost_from: lost.map(|lost| lost.from),
+            lost_until: lost.map(|lost| lost.until),
+        };
         Some(Problem {
             stack: volume.labels.get(STACK_LABEL).cloned(),
-            ..Problem::new(
-                SubjectKind::Volume,
-                name.clone(),
-                ProblemCause::VolumeMissedWrites { node },
-            )
+            ..Problem::new(SubjectKind::Volume, name.clone(), cause)
         })
     });
     problems.collect()

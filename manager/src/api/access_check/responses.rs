@@ -450,6 +450,8 @@ impl TokenView<'_> {
             is_shared || self.token.covers(problem.stack.as_deref())
         });
         self.sentences(problems.iter_mut().map(|problem| &mut problem.detail));
+        let standbys = problems.iter_mut().filter_map(|one| one.standby.as_mut());
+        self.sentences(standbys.map(|standby| &mut standby.detail));
         let visible = problems
             .iter()
             .filter_map(|problem| Some(Problem::try_from(problem.clone()).ok()?.id()));
@@ -472,7 +474,7 @@ impl TokenView<'_> {
                 }
             }
             effects.retain(|one| {
-                one.service.is_empty() && one.volume.is_empty()
+                one.service.is_empty() && one.volume.is_empty() && one.stack.is_none()
                     || self.token.covers(one.stack.as_deref())
             });
             self.sentences(effects.iter_mut().map(|one| &mut one.summary));

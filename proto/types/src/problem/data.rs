@@ -2,6 +2,7 @@
 
 use crate::{
     project::{IMAGE_VOLUMES_LABEL, KEEP, SCRATCH},
+    time::Timestamp,
     writer::SHARING_ADVICE,
 };
 
@@ -28,11 +29,22 @@ pub(super) fn writer_starts_first(data: &str) -> (String, String) {
     )
 }
 
-pub(super) fn missed_writes(volume: &str, node: &str) -> (String, String) {
-    (
-        format!(
+pub(super) fn missed_writes(
+    volume: &str,
+    node: &str,
+    lost_period: Option<(Timestamp, Timestamp)>,
+) -> (String, String) {
+    let reason = match lost_period {
+        Some((from, until)) => format!(
+            "it continued on its standby copy without any writes between {from} and {until}, which node {node} keeps \
+             as former data"
+        ),
+        None => format!(
             "node {node} was away while it got other data, and has former data with writes that exist nowhere else"
         ),
+    };
+    (
+        reason,
         format!(
             "save them with `muster volume export --former --node {node} {volume} FILE`, or dismiss them with \
              `muster volume rm --former --node {node} {volume}`"

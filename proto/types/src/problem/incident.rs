@@ -147,6 +147,14 @@ impl Problem {
         {
             return format!("{id}/{part}");
         }
+        // A stack has a standby for each node with its volumes.
+        if let Cause::StandbyMissing { standby }
+        | Cause::StandbyBehind { standby }
+        | Cause::FailoverPending { standby }
+        | Cause::FailoverBlocked { standby } = &self.cause
+        {
+            return format!("{id}/{}", standby.primary);
+        }
         id
     }
 
@@ -206,6 +214,10 @@ impl Problem {
             Cause::VolumeNodeRemoved { .. } | Cause::VolumeMissing { .. } => {
                 format!("{subject} is missing")
             }
+            Cause::StandbyMissing { .. } => format!("{subject} has no standby copy"),
+            Cause::StandbyBehind { .. } => format!("the standby copy of {subject} is behind"),
+            Cause::FailoverPending { .. } => format!("{subject} waits for its failover"),
+            Cause::FailoverBlocked { .. } => format!("{subject} cannot fail over"),
             Cause::BackupFailed { store, .. } => {
                 format!("the backup of {subject} to {store} failed")
             }

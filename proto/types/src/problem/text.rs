@@ -341,7 +341,15 @@ impl Problem {
                      {SHARES_DATA_LABEL}=true"
                 ),
             ),
-            Cause::VolumeMissedWrites { node } => data::missed_writes(name, node),
+            Cause::VolumeMissedWrites {
+                node,
+                lost_from,
+                lost_until,
+            } => data::missed_writes(name, node, lost_from.zip(*lost_until)),
+            Cause::StandbyMissing { standby } => standby.as_missing(),
+            Cause::StandbyBehind { standby } => standby.as_behind(),
+            Cause::FailoverPending { standby } => standby.as_pending(),
+            Cause::FailoverBlocked { standby } => standby.as_blocked(),
             Cause::DataNotKept { node, detail } => data::not_kept(name, node, detail),
             Cause::SecondWriter { detail } => data::second_writer(detail),
             Cause::ReplicasShareData { detail } => data::replicas_share_data(detail),

@@ -15,7 +15,9 @@ use crate::{
 ///
 /// Runs the scheduler on a copy of the cluster without that node, and changes nothing. Lists the
 /// services that stop, run with fewer replicas or restart elsewhere, the age of each volume's
-/// backup, and the step that closes each gap. It also names the move that brings a scattered stack together.
+/// backup, and the step that closes each gap. For a stack with a standby copy, it shows how long
+/// the failover takes and how much it loses. It also names the move that brings a scattered stack
+/// together.
 ///
 /// Exits with 1 if a loss would stop a service, overload a node or take the managers' quorum, or if
 /// the result is unknown. A service with the label muster.may_stop=true may stop.
@@ -167,6 +169,7 @@ fn lines(losses: &[v1::HostLoss], unit: &str) -> Vec<String> {
         let (plain, others): (Vec<_>, Vec<_>) = loss.effects.iter().partition(|effect| {
             matches!(effect.outcome(), Outcome::Restarts | Outcome::Continues)
                 && effect.next_step.is_empty()
+                && effect.failover.is_none()
         });
         for effect in others {
             lines.push(format!("  {}", effect.summary));
@@ -205,6 +208,15 @@ fn object(loss: &v1::HostLoss) -> Value {
             Outcome::Overloads => "overloads",
             Outcome::Stops => "stops",
         };
+        let failover = effect.failover.as_ref().map(|failover| {
+            json!({
+                "Node": failover.node,
+                "AgeMs": failover.age_ms,
+                "OutageMs": failover.outage_ms,
+                "LossMs": failover.loss_ms,
+                "LossIfCutOffMs": failover.loss_if_cut_off_ms,
+            })
+        });
         json!({
             "Outcome": outcome,
             "Service": effect.service,
@@ -213,6 +225,7 @@ fn object(loss: &v1::HostLoss) -> Value {
             "ReplicasBefore": effect.before,
             "ReplicasAfter": effect.after,
             "BackupAt": effect.backup_at.map(|at| Timestamp::from_millis(at).to_string()),
+            "Failover": failover,
             "MayStop": effect.may_stop,
             "Summary": effect.summary,
             "NextStep": effect.next_step,

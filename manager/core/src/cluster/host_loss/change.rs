@@ -196,6 +196,7 @@ pub fn warnings(
     let query = LossQuery {
         is_quick: true,
         voters,
+        assumes_copies: true,
         ..LossQuery::default()
     };
     sentences(&wider_gaps(before, after, &query).unwrap_or_default())
@@ -215,6 +216,7 @@ pub fn admit(
     }
     let query = LossQuery {
         voters,
+        assumes_copies: true,
         ..LossQuery::default()
     };
     let changes = changes(before, after);
@@ -266,6 +268,9 @@ pub fn admit(
 fn next_step(gap: &LossGap) -> &'static str {
     if gap.outcome == Outcome::Overloads {
         MAKE_ROOM
+    } else if matches!(gap.effect.cause, Some(LossCause::AwaitsPromotion(_))) {
+        "give its stack a max_loss and a second node that can run it, or accept the stop with \
+         `x-muster: {may_stop: true}`"
     } else if matches!(
         gap.effect.cause,
         Some(LossCause::Unplaced(WaitingOn::Volume { .. }))

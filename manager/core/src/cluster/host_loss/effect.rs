@@ -1,10 +1,18 @@
 //! One effect of the loss of a host, with its sentence and the step that closes the gap.
 
+use std::time::Duration;
+
 use muster_types::{
+    problem::{StandbyGap, StandbyObstacle},
     show,
     time::Timestamp,
     waiting::{FilterFailure, WaitingOn},
 };
+
+/// Maximum number of routes in the sentence about a failover.
+const NAMES_MAX: usize = 3;
+/// Times from this one on are shown in minutes and hours.
+const SECONDS_SHOWN_MAX: u64 = 300;
 
 /// From the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +34,8 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LossSubject {
     Cluster,
+    /// The standby of the stack's volumes.
+    Stack(String),
     Service(String),
     Volume(String),
 }
@@ -91,6 +101,67 @@ pub enum LossCause {
         at: Timestamp,
         is_directory: bool,
     },
+    Failover(Box<FailoverForecast>),
+    /// The stack wants a standby, and has none. Has the reason if no node can keep it.
+    NoStandby(Option<Box<StandbyGap>>),
+    NoFailover(Box<StandbyGap>),
+    /// The node with this name has the copy, and is lost too.
+    StandbyLost(String),
+    /// Has the words for the copy, which no manager can promote.
+    StandbyWithoutQuorum(String),
+    /// The service waits for the volume with this name. The effect on its stack says why.
+    AwaitsPromotion(String),
+    /// The service's node reaches no leader. Has the name of the standby's node, which it does not reach either.
+    Frozen(String),
+}
+
+/// How a stack continues on its standby copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailoverForecast {
+    /// What comes back: the routes of the stack, the stack itself, or only its data.
+    pub names: Vec<String>,
+    pub primary: String,
+    /// The node with the copy.
+    pub node: String,
+    /// The present age of the copy.
+    pub age: Duration,
+    /// Estimated time from the loss until the tasks serve again.
+    pub outage: Duration,
+    /// The longest time whose writes a power cut loses.
+    pub loss: Duration,
+    /// The same for a host that is cut off, and takes writes until it freezes.
+    pub loss_if_cut_off: Duration,
+}
+
+impl FailoverForecast {
+    fn describe(&self) -> String {
+        let (is, loses) = if self.names.len() == 1 {
+            ("is", "loses")
+        } else {
+            ("are", "lose")
+        };
+        format!(
+            "{} {is} back after about {}, and {loses} up to {} ({} if node {} is only cut off); the standby copy on \
+             node {} is {} old",
+            show::listed(&self.names, NAMES_MAX),
+            seconds(self.outage),
+            seconds(self.loss),
+            seconds(self.loss_if_cut_off),
+            self.primary,
+            self.node,
+            seconds(self.age)
+        )
+    }
+}
+
+/// Rounds up to whole seconds.
+fn seconds(duration: Duration) -> String {
+    let seconds = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
+    if seconds < SECONDS_SHOWN_MAX {
+        format!("{seconds} s")
+    } else {
+        show::duration(Duration::from_secs(seconds))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +206,9 @@ impl LossEffect {
         let [before, after] = self.replicas;
         let (subject, name) = match &self.subject {
             LossSubject::Cluster => (None, ""),
+            // The sentence of a failover has a subject of its own.
+            LossSubject::Stack(name) if self.outcome == Outcome::Restarts => (None, name.as_str()),
+            LossSubject::Stack(name) => (Some("the data of stack"), name.as_str()),
             LossSubject::Service(name) => (Some("service"), name.as_str()),
             LossSubject::Volume(name) => (Some("volume"), name.as_str()),
         };
@@ -153,6 +227,18 @@ impl LossEffect {
             .as_ref()
             .map(|cause| (cause.reason(now), cause.next_step(name)))
             .unzip();
+        let lacks_standby = self.stack.is_some()
+            && matches!(
+                self.cause,
+                Some(LossCause::Unplaced(WaitingOn::Volume { .. }))
+            );
+        let next = next.flatten().map(|step| {
+            if lacks_standby {
+                format!("give its stack a standby copy with `{TURN_ON_FAILOVER}`, {step}")
+            } else {
+                step
+            }
+        });
         let allowed = if self.may_stop && self.outcome == Outcome::Stops {
             ", as may_stop allows"
         } else {
@@ -164,7 +250,7 @@ impl LossEffect {
             .chain(reason);
         (
             parts.into_iter().collect::<Vec<_>>().join(": "),
-            next.flatten().filter(|_| !self.may_stop),
+            next.filter(|_| !self.may_stop),
         )
     }
 }
@@ -188,6 +274,7 @@ pub(super) fn lacks_resources(waiting: &WaitingOn) -> bool {
 }
 
 const ADD_NODE: &str = "add a node with `muster join-token worker`";
+const TURN_ON_FAILOVER: &str = "muster cluster update --standby 2m";
 
 impl LossCause {
     fn reason(&self, now: Timestamp) -> String {
@@ -202,7 +289,9 @@ impl LossCause {
             Self::Isolation => {
                 "it has --on-isolation stop, and no node reaches a leader".to_owned()
             }
-            Self::Unplaced(WaitingOn::Volume { name, .. }) => format!("it waits for volume {name}"),
+            Self::Unplaced(WaitingOn::Volume { name, .. }) | Self::AwaitsPromotion(name) => {
+                format!("it waits for volume {name}")
+            }
             Self::Unplaced(waiting) => waiting.to_string(),
             Self::NoOtherNode => "no other node runs it".to_owned(),
             Self::Member { is_primary: false } => {
@@ -245,6 +334,22 @@ impl LossCause {
             Self::NoBackup { .. } => {
                 "it has no backup, so its data would be lost with the disk".to_owned()
             }
+            Self::Failover(forecast) => forecast.describe(),
+            Self::NoStandby(None) => "it has no standby copy yet".to_owned(),
+            Self::NoStandby(Some(gap)) => {
+                format!("it has no standby copy, because {}", gap.describe().0)
+            }
+            Self::NoFailover(gap) if gap.age.is_none() => gap.describe().0,
+            Self::NoFailover(gap) => format!("{}, but {}", gap.describe_copy(), gap.describe().0),
+            Self::StandbyLost(node) => {
+                format!("its standby copy is on node {node}, which is lost too")
+            }
+            Self::StandbyWithoutQuorum(copy) => {
+                format!("{copy}, but the managers have no quorum to promote it")
+            }
+            Self::Frozen(node) => format!(
+                "max_loss makes it freeze, because its node reaches neither a leader nor the standby on node {node}"
+            ),
             Self::BackupDamaged => "its backups are damaged".to_owned(),
             Self::BackupOnSameHost(store) => {
                 format!(
@@ -329,12 +434,55 @@ impl LossCause {
             Self::BackupDamaged => format!(
                 "back it up to another store with `muster volume backup --store STORE {name}`"
             ),
+            Self::NoStandby(None) => "repeat the command in a moment".to_owned(),
+            Self::NoStandby(Some(gap)) => gap.describe().1,
+            Self::NoFailover(gap) => for_no_failover(gap),
+            Self::StandbyLost(_) => {
+                "keep backups in a store outside of these nodes; `muster backup-store ls` shows the stores".to_owned()
+            }
+            Self::StandbyWithoutQuorum(_) => {
+                "after such a loss, follow the steps for two hosts in docs/host-failure.md".to_owned()
+            }
             Self::NoLeader
+            | Self::Failover(_)
+            | Self::AwaitsPromotion(_)
+            | Self::Frozen(_)
             | Self::Isolation
             | Self::Member { .. }
             | Self::Dependency(_)
             | Self::Backup { .. } => return None,
         })
+    }
+}
+
+/// The steps of `muster status` promote the copy, and so do not fit while the primary is up.
+fn for_no_failover(gap: &StandbyGap) -> String {
+    match gap.obstacle {
+        StandbyObstacle::NoConsent => format!(
+            "allow a failover with `{TURN_ON_FAILOVER}`, or run `muster volume promote {}` after such a loss",
+            show::shell_word(&gap.volume)
+        ),
+        StandbyObstacle::KeepsVolumes => format!(
+            "end the drain with `muster node update --availability active {}`",
+            gap.primary
+        ),
+        StandbyObstacle::NoCopy
+        | StandbyObstacle::NoFence
+        | StandbyObstacle::AgeUnknown
+        | StandbyObstacle::TooOld(_)
+        | StandbyObstacle::LacksVolume(_) => {
+            "wait for the next round; `muster status` shows why if it is late".to_owned()
+        }
+        StandbyObstacle::NotUpgraded
+        | StandbyObstacle::SingleNode
+        | StandbyObstacle::NoNode(_)
+        | StandbyObstacle::Unusable(_)
+        | StandbyObstacle::NodeDown
+        | StandbyObstacle::Rounds(_)
+        | StandbyObstacle::Slow
+        | StandbyObstacle::StillServing
+        | StandbyObstacle::Waiting(_)
+        | StandbyObstacle::Promoting => gap.describe().1,
     }
 }
 

@@ -22,7 +22,9 @@ use muster_types::{
     waiting::WaitingOn,
 };
 
-use super::{LossCause, LossEffect, LossQuery, LossSubject, Outcome, effect::lacks_resources};
+use super::{
+    LossCause, LossEffect, LossQuery, LossSubject, Outcome, StandbyLoss, effect::lacks_resources,
+};
 use crate::{
     cluster::liveness::ClusterView,
     images,
@@ -44,6 +46,7 @@ struct LossComparison<'a> {
     before: ClusterView<'a>,
     query: &'a LossQuery,
     lost: &'a BTreeSet<NodeId>,
+    standbys: &'a StandbyLoss<'a>,
     /// Includes the lost nodes.
     down: Down,
     /// Nodes that fail their probes, each with a remaining node that probes it.
@@ -59,6 +62,7 @@ pub(super) fn effects(
     before: ClusterView<'_>,
     query: &LossQuery,
     lost: &BTreeSet<NodeId>,
+    standbys: &StandbyLoss<'_>,
     has_quorum: bool,
     budget: &mut usize,
 ) -> Option<Vec<LossEffect>> {
@@ -94,6 +98,7 @@ pub(super) fn effects(
         before,
         query,
         lost,
+        standbys,
         down,
         after: None,
         restricted: BTreeSet::new(),
@@ -106,7 +111,9 @@ pub(super) fn effects(
                 copy.put_service(restricted);
             }
         }
-        loss.after = Some(Simulation::new(copy, before.liveness, before.now).lose(lost, budget)?);
+        let mut simulation = Simulation::new(copy, before.liveness, before.now);
+        standbys.promote(&mut simulation, before.now);
+        loss.after = Some(simulation.lose(lost, budget)?);
     }
     let mut verdicts = BTreeMap::new();
     let services = state
@@ -242,6 +249,13 @@ impl<'a> LossComparison<'a> {
         if self.after.is_none() && service.spec.task.on_isolation == OnIsolation::Stop {
             return Some(LossCause::Isolation);
         }
+        let frozen = &self.standbys.frozen_volumes;
+        if !frozen.is_empty()
+            && let Some(node) = volumes::of_service(self.before.state, service)
+                .find_map(|mounted| frozen.get(&*mounted.name))
+        {
+            return Some(LossCause::Frozen(node.clone()));
+        }
         // A node that lacks an address reports nothing, so only its subnets show whether it may have it.
         let may_have = |node: &Node, ip: IpAddr| {
             let mut subnets = node
@@ -299,7 +313,7 @@ impl<'a> LossComparison<'a> {
         // A member that restarts without its files has no vote. Without a check, they are more likely a cache.
         let checks = &service.spec.task.container.checks;
         let has_check = checks.primary.is_some() || checks.ready.is_some();
-        let voters = if before > 1 && has_check && local_data(later, &new).is_some() {
+        let voters = if before > 1 && has_check && self.left_data(later, &new).is_some() {
             slot_count(kept.iter().copied())
         } else {
             after
@@ -323,7 +337,10 @@ impl<'a> LossComparison<'a> {
             } else {
                 Outcome::Continues
             };
-            (outcome, local_data(later, &new).map(LossCause::OtherFiles))
+            (
+                outcome,
+                self.left_data(later, &new).map(LossCause::OtherFiles),
+            )
         };
         let targets: BTreeSet<_> = new.iter().filter_map(|task| task.node_id).collect();
         let lacks_room =
@@ -360,6 +377,11 @@ impl<'a> LossComparison<'a> {
         })
     }
 
+    /// Returns the name of a mount that one of the new tasks writes to, and whose data has not followed it.
+    fn left_data(&self, later: &State, new: &[&Task]) -> Option<String> {
+        local_data(later, new).find(|name| !self.standbys.promoted_volumes.contains(name))
+    }
+
     fn of_members(&self, service: &Service, left: u32) -> (Outcome, Option<LossCause>) {
         let primary = members::primary(self.before.state, service.id);
         let is_primary = primary.is_some_and(|task| self.is_lost(task));
@@ -390,6 +412,11 @@ impl<'a> LossComparison<'a> {
         let waiting = tasks
             .filter_map(|task| task.waiting.as_ref())
             .min_by_key(|one| one.is_transient())?;
+        if let WaitingOn::Volume { name, .. } = waiting
+            && self.standbys.waiting_volumes.contains(name)
+        {
+            return Some(LossCause::AwaitsPromotion(name.clone()));
+        }
         Some(
             if self.restricted.contains(&service.id)
                 && matches!(waiting, WaitingOn::NoSuitableNode { .. })
@@ -412,10 +439,15 @@ impl<'a> LossComparison<'a> {
                 node: node(),
             });
         }
+        let promoted: Vec<_> = volumes::of_service(state, service)
+            .filter(|mounted| self.standbys.promoted_volumes.contains(&*mounted.name))
+            .map(|mounted| mounted.mount)
+            .collect();
         let binds = container
             .mounts
             .iter()
-            .filter(|mount| matches!(mount.source, MountSource::Bind { .. }));
+            .filter(|mount| matches!(mount.source, MountSource::Bind { .. }))
+            .filter(|mount| !promoted.contains(mount));
         let path = binds.filter_map(|mount| mount.data_source()).find(|path| {
             let started = state.tasks_of_node(id).filter(|task| has_started(task));
             let mut mounted = started.flat_map(|task| &task.template.spec.container.mounts);
@@ -512,11 +544,13 @@ impl<'a> LossComparison<'a> {
     }
 }
 
-/// Returns the name of a mount that one of the tasks writes to on its own node.
-fn local_data(state: &State, tasks: &[&Task]) -> Option<String> {
-    let mut mounts = tasks.iter().flat_map(|task| volumes::of_task(state, task));
-    let local = mounts.find(|one| one.mount.is_exclusive() && !volumes::is_remote(state, one))?;
-    Some(local.name.into_owned())
+/// Returns the names of the mounts that the tasks write to on their own nodes.
+fn local_data<'t>(state: &'t State, tasks: &'t [&'t Task]) -> impl Iterator<Item = String> {
+    tasks
+        .iter()
+        .flat_map(move |task| volumes::of_task(state, task))
+        .filter(move |one| one.mount.is_exclusive() && !volumes::is_remote(state, one))
+        .map(|local| local.name.into_owned())
 }
 
 /// Most global services with data are agents for logs or metrics, which have no readiness check.
@@ -524,7 +558,7 @@ fn may_have_members(state: &State, service: &Service, tasks: &[&Task]) -> bool {
     let checks = &service.spec.task.container.checks;
     checks.primary.is_some()
         || (!service.spec.mode.is_global() || checks.ready.is_some())
-            && local_data(state, tasks).is_some()
+            && local_data(state, tasks).next().is_some()
 }
 
 fn is_unplaceable(task: &Task) -> bool {

@@ -114,7 +114,11 @@ impl<'a> CauseFinder<'a> {
                     .filter(|(_, health)| **health != ManagerHealth::Working);
                 failed.find_map(|(node, _)| self.of_node(*node))
             }
-            Cause::VolumeNodeDown { .. } | Cause::RootRotationBlocked { .. } => {
+            Cause::VolumeNodeDown { .. }
+            | Cause::RootRotationBlocked { .. }
+            | Cause::StandbyBehind { .. }
+            | Cause::FailoverPending { .. }
+            | Cause::FailoverBlocked { .. } => {
                 let mut of_nodes = problem
                     .cause
                     .affected()
