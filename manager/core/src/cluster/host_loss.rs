@@ -1,8 +1,8 @@
 //! Predicts what the loss of each host would do, for `cluster check`, for plans and for `survives-host-loss`.
 //!
 //! The real planner runs on a copy of the state in which the host is down. This module adds only what the planner does
-//! not know: the quorum, images and paths on the nodes, measured memory, backups and standby copies. What it cannot know
-//! is [`Outcome::Unknown`].
+//! not know: the quorum, images and paths on the nodes, measured memory, backups and standby copies. What it cannot
+//! know is [`Outcome::Unknown`].
 
 mod change;
 mod effect;
