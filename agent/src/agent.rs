@@ -30,6 +30,7 @@ use crate::{
     description::NodeDescriber,
     dial::Dial,
     executor::{Executor, FoundContainer, Identity},
+    fence::{FenceFiles, FenceKeeper},
     files::Files,
     ingress::{self, Ingress},
     isolation::{Isolation, sentinel::Sentinel, stamp::LeaseStamp},
@@ -134,6 +135,7 @@ pub struct Agent {
     network_process: Option<muster_network::Client>,
     network_support: networks::NetworkSupport,
     sentinel: Sentinel,
+    fence_keeper: FenceKeeper,
     describer: NodeDescriber,
     monitor: HostMonitor,
     log_shipper: LogShipper,
@@ -164,6 +166,7 @@ struct RestoredState {
     networks: PersistedValue<NetworkList>,
     images: PersistedValue<ImageLedger>,
     log_sink: PersistedValue<SinkProgress>,
+    fence: FenceFiles,
     writers: StoreWriters,
     /// Expiry of the node's lease, as time since boot. `None` if it is unknown or from another boot of
     /// the host.
@@ -193,6 +196,7 @@ impl RestoredState {
                 networks,
                 images,
                 log_sink,
+                fence: FenceFiles::open(&data_dir)?,
                 writers: StoreWriters {
                     log_sink: log_sink_keeper,
                     tasks: writer,
@@ -287,6 +291,16 @@ impl Agent {
                 config.host_volumes_dir,
             ),
         );
+        stored.fence.restore(&context.fence);
+        let fence_keeper = FenceKeeper {
+            fence: context.fence.clone(),
+            files: stored.fence,
+            executor: config.executor.clone(),
+            directory: context.directory.clone(),
+            freezes: context.volumes.freezes.clone(),
+            dial: config.dial.clone(),
+            guard: config.guard.clone(),
+        };
         describer.missing_paths = context.volumes.missing.clone();
         let handle = Handle::new(
             config.data_dir.clone(),
@@ -354,6 +368,7 @@ impl Agent {
             known_managers,
             session_problem,
             isolation: isolation.clone(),
+            fence: context.fence.clone(),
             files: context.files.clone(),
             volumes: context.volumes.clone(),
             shutdown: context.shutdown.clone(),
@@ -379,6 +394,7 @@ impl Agent {
                 data_dir: config.data_dir,
                 guard: config.guard,
             },
+            fence_keeper,
             describer,
             monitor,
             log_shipper,
@@ -401,6 +417,7 @@ impl Agent {
     async fn run_parts(self, shutdown: CancellationToken) -> Result<(), RunError> {
         let stop = shutdown.child_token();
         let mut parts = JoinSet::new();
+        parts.spawn(self.fence_keeper.run(stop.clone()));
         parts.spawn(self.ingress.run(stop.clone()));
         let host_shutdown = self.handle.shutdown.state.begun.clone();
         parts.spawn(self.describer.run(stop.clone(), host_shutdown));

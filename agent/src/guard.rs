@@ -7,6 +7,8 @@
 //! for this node's containers. It stops those that are marked for it, each with the rest of its
 //! grace period. The guard knows no managers, tasks or assignments, and exits when there is nothing
 //! to guard.
+//!
+//! Its second duty is the [fence](crate::fence) of standby copies.
 
 use std::{
     collections::BTreeSet,
@@ -26,11 +28,12 @@ use tracing::warn;
 use crate::{
     clock::{self, Clock},
     executor::{ContainerId, ContainerState, Executor, FoundContainer},
+    fence,
     isolation::stamp::{self, LeaseStamp},
 };
 
 /// Time between two reads of the stamp.
-const TICK: Duration = Duration::from_millis(100);
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// A daemon that was awake this recently stops its tasks itself, after draining them.
 const AWAKE_MAX: Duration = Duration::from_millis(700);
 /// Time between two checks for anything left to guard, once the daemon is silent.
@@ -45,14 +48,14 @@ const SILENT_MAX: Duration = Duration::from_secs(30);
 const CLAIMS_MAX: u32 = 10;
 const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(30);
 
-const LOCK_FILE: &str = "guard.lock";
+pub(crate) const LOCK_FILE: &str = "guard.lock";
 
 pub(crate) fn log_path(data_dir: &Path) -> PathBuf {
     data_dir.join("guard.log")
 }
 
-fn lock(data_dir: &Path) -> io::Result<Option<File>> {
-    let file = File::create(data_dir.join(LOCK_FILE))?;
+fn lock(data_dir: &Path, lock_file: &str) -> io::Result<Option<File>> {
+    let file = File::create(data_dir.join(lock_file))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -60,20 +63,20 @@ fn lock(data_dir: &Path) -> io::Result<Option<File>> {
     }
 }
 
-pub(crate) fn is_at_work(data_dir: &Path) -> io::Result<bool> {
-    lock(data_dir).map(|free| free.is_none())
+pub(crate) fn is_at_work(data_dir: &Path, lock_file: &str) -> io::Result<bool> {
+    lock(data_dir, lock_file).map(|free| free.is_none())
 }
 
-/// Takes the guard's lock. Returns `None` if another guard is at work. A process that only checks
+/// Takes the lock of a duty. Returns `None` if another guard is at work. A process that only checks
 /// for a guard also holds the lock for an instant, so several attempts are needed.
-async fn claim(data_dir: &Path) -> io::Result<Option<File>> {
+pub(crate) async fn claim(data_dir: &Path, lock_file: &str) -> io::Result<Option<File>> {
     for _poll in 1..CLAIMS_MAX {
-        if let Some(claimed) = lock(data_dir)? {
+        if let Some(claimed) = lock(data_dir, lock_file)? {
             return Ok(Some(claimed));
         }
         sleep(CLAIM_RETRY_DELAY).await;
     }
-    lock(data_dir)
+    lock(data_dir, lock_file)
 }
 
 /// The action that a stamp calls for.
@@ -110,7 +113,19 @@ pub async fn run(
     executor: Arc<dyn Executor>,
     clock: Arc<dyn Clock>,
 ) -> io::Result<()> {
-    let Some(_lock) = claim(data_dir).await? else {
+    let (fenced, stopped) = tokio::join!(
+        fence::guard::run(data_dir, executor.clone(), clock.clone()),
+        stop_isolated(data_dir, executor, clock),
+    );
+    stopped.and(fenced)
+}
+
+async fn stop_isolated(
+    data_dir: &Path,
+    executor: Arc<dyn Executor>,
+    clock: Arc<dyn Clock>,
+) -> io::Result<()> {
+    let Some(_lock) = claim(data_dir, LOCK_FILE).await? else {
         return Ok(());
     };
     let boot_id = clock::boot_id();

@@ -23,6 +23,7 @@ mod confinement;
 mod containers;
 mod credentials;
 mod description;
+mod fence;
 mod files;
 mod health;
 mod isolation;

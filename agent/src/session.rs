@@ -30,6 +30,7 @@ use tracing::info;
 use crate::{
     dial::Dial,
     executor::{Executor, Identity},
+    fence::Fence,
     files::Files,
     isolation::Isolation,
     shutdown::{ShutdownState, SuccessorState},
@@ -59,6 +60,7 @@ pub(crate) struct Sessions {
     /// Reason why there is no session. `None` while there is one.
     pub(crate) session_problem: watch::Sender<Option<String>>,
     pub(crate) isolation: Isolation,
+    pub(crate) fence: Fence,
     pub(crate) files: Files,
     pub(crate) monitor: Arc<crate::monitor::MonitorLink>,
     pub(crate) routes: crate::route_table::NodeRoutes,

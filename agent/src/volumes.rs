@@ -65,6 +65,7 @@ pub(crate) use self::{
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
     executor::{Executor, ExecutorError, Result, volumes::VolumeStore},
+    fence::Grants,
     task::ContainerDirectory,
 };
 
@@ -85,6 +86,7 @@ pub(crate) struct Volumes {
     compose: compose::ComposeRecord,
     pub(crate) missing: MissingPaths,
     pub(crate) freezes: Freezes,
+    pub(crate) grants: Grants,
     expected: jobs::ExpectedPeers,
     copies: StandbyCopies,
 }
@@ -116,6 +118,7 @@ impl Volumes {
             copies: StandbyCopies::new(&host_volumes_dir),
             on_host: HostVolumes::new(host_volumes_dir),
             freezes: Freezes::default(),
+            grants: Grants::default(),
             expected: jobs::ExpectedPeers::default(),
         }
     }

@@ -5,7 +5,11 @@
 //! a socket for bulk data. A process that sends the rounds of a standby copy receives `RoundRequest`s in place of
 //! releases.
 
-use std::time::Duration;
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    time::Duration,
+};
 
 /// First argument of the process.
 pub const PROCESS: &str = "volume-process";
@@ -42,5 +46,54 @@ pub fn freezer_value(file: &str, is_frozen: bool) -> &'static str {
         (true, false) => "THAWED",
         (false, true) => "1",
         (false, false) => "0",
+    }
+}
+
+/// Keeps other processes from thawing a cgroup.
+///
+/// A backup, a round and the fence of a standby may freeze a container at the same time. Each holds a shared lock on
+/// the control file meanwhile. A thaw needs the exclusive lock, so it is left to the last of them. Dropping the hold
+/// thaws nothing.
+#[derive(Debug)]
+pub struct FreezerHold {
+    file: String,
+    lock: File,
+}
+
+impl FreezerHold {
+    /// Must precede the freeze. It waits only for a thaw that is being written.
+    pub fn take(file: &str) -> io::Result<Self> {
+        let lock = File::open(file)?;
+        lock.lock_shared()?;
+        Ok(Self {
+            file: file.to_owned(),
+            lock,
+        })
+    }
+
+    #[must_use]
+    pub fn file(&self) -> &str {
+        &self.file
+    }
+
+    /// Thaws the cgroup, unless it has another hold.
+    pub fn release(self) {
+        // A child process that is being started has the descriptor too, so closing it would not suffice.
+        let _ = self.lock.unlock();
+        thaw_unless_held(&self.file);
+    }
+}
+
+/// Thaws the cgroup with this control file, unless it has a [`FreezerHold`].
+pub fn thaw_unless_held(file: &str) {
+    let lock = File::open(file).ok();
+    let locked = lock.as_ref().map(File::try_lock);
+    if matches!(locked, Some(Err(TryLockError::WouldBlock))) {
+        return;
+    }
+    // The container may be gone.
+    let _ = fs::write(file, freezer_value(file, false));
+    if let Some(lock) = lock {
+        let _ = lock.unlock();
     }
 }

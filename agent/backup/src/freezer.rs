@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use muster_proto::volume_process::{FREEZE_MAX, freezer_value};
+use muster_proto::volume_process::{FREEZE_MAX, FreezerHold, freezer_value};
 use muster_types::lock::MutexExt;
 
 use crate::{JobError, control::Control};
@@ -26,15 +26,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum time by which the thaw of a round begins before its limit. The watchdog needs time to wake up and to thaw.
 const THAW_MARGIN_MAX: Duration = Duration::from_millis(50);
 
-/// Control files of the cgroups that this process has frozen.
-static FROZEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
+/// The cgroups that this process has frozen.
+static FROZEN: Mutex<Vec<FreezerHold>> = Mutex::new(Vec::new());
 
-/// Thaws all cgroups that this process has frozen. No thread can freeze one while the returned guard is held.
-pub(crate) fn thaw() -> MutexGuard<'static, Vec<String>> {
+/// Thaws all cgroups that this process has frozen, except those that a standby's fence holds. No thread can freeze one
+/// while the returned guard is held.
+pub(crate) fn thaw() -> MutexGuard<'static, Vec<FreezerHold>> {
     let mut frozen = FROZEN.locked();
-    for file in frozen.drain(..) {
-        // The container may be gone.
-        let _ = fs::write(&file, freezer_value(&file, false));
+    for hold in frozen.drain(..) {
+        hold.release();
     }
     frozen
 }
@@ -134,10 +134,12 @@ fn freeze(file: &str, is_expired: &AtomicBool, advice: &str) -> io::Result<()> {
             if is_expired.load(Ordering::SeqCst) {
                 return Ok(());
             }
-            if !frozen.iter().any(|known| known == file) {
-                frozen.push(file.to_owned());
-            }
-            fs::write(path, value)
+            let held = if frozen.iter().any(|hold| hold.file() == file) {
+                Ok(())
+            } else {
+                FreezerHold::take(file).map(|hold| frozen.push(hold))
+            };
+            held.and_then(|()| fs::write(path, value))
         };
         let state = written.and_then(|()| {
             fs::read_to_string(path.with_file_name("cgroup.events"))

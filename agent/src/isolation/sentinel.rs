@@ -110,7 +110,7 @@ impl Sentinel {
 
     async fn await_guard(&self) -> GuardReadiness {
         let at_work = async {
-            while !guard::is_at_work(&self.data_dir).unwrap_or(false) {
+            while !guard::is_at_work(&self.data_dir, guard::LOCK_FILE).unwrap_or(false) {
                 sleep(TICK).await;
             }
         };
@@ -130,7 +130,7 @@ impl Sentinel {
 /// Returns true if a guard is at work. Otherwise starts one and returns false, and the caller must
 /// wait for it. Blocking.
 fn is_guarded(data_dir: &Path, command: &Command) -> io::Result<bool> {
-    let is_at_work = guard::is_at_work(data_dir)?;
+    let is_at_work = guard::is_at_work(data_dir, guard::LOCK_FILE)?;
     if !is_at_work {
         command.launch(&guard::log_path(data_dir))?;
     }

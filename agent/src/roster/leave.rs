@@ -30,6 +30,9 @@ impl Roster {
     ) -> Result<(), RosterPanic> {
         self.actors.shutdown().await;
         self.orphans.shutdown().await;
+        for task in self.orders.keys() {
+            self.context.fence.note_stopping(*task);
+        }
         self.kept_routes.set(IngressList::default());
         self.context.ingress.set(Vec::new());
         let removed = self.remove_all().await;

@@ -263,6 +263,7 @@ impl<'a> SessionLink<'a> {
             description,
             closed_ports,
             is_shutting_down: self.sessions.shutdown.begun.is_cancelled(),
+            fences: self.sessions.fence.requests(),
         };
         // Merge with a heartbeat that still waits. The manager needs only the newest value of each
         // part.
@@ -334,6 +335,7 @@ impl<'a> SessionLink<'a> {
                 let acked = std::mem::replace(&mut self.beats_sent, later);
                 if let Some(sent_at) = acked.get(&ack.sequence) {
                     self.sessions.isolation.renew(*sent_at, self.lease);
+                    self.sessions.fence.acknowledge(*sent_at, &ack);
                 }
             }
             Some(manager_message::Message::ReportsAck(ack)) => {

@@ -2,7 +2,7 @@
 //! is meant for data that helps a restarted agent and can be learnt again, because a damaged value
 //! counts as never written.
 //!
-//! [`PersistedValue`] is for the parts that change the value. [`ValueWriter::run`] is the only writer.
+//! [`PersistedValue`] is for the parts that change the value. [`ValueWriter`] is the only writer.
 
 use std::{
     fs, io,
@@ -139,7 +139,8 @@ impl<T: Clone + Serialize + Send + Sync + 'static> ValueWriter<T> {
         }
     }
 
-    async fn write(&mut self) -> Result<(), StoreError> {
+    /// Writes the value now, for a caller that has to know when it is on disk.
+    pub(crate) async fn write(&mut self) -> Result<(), StoreError> {
         let value = self.seen.borrow_and_update().clone();
         let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || {

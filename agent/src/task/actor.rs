@@ -157,6 +157,9 @@ impl Actor {
             .is_some_and(|status| status.state.is_final());
         let must_stop = assignment.template.spec.on_isolation == OnIsolation::Stop;
         let guarded = (must_stop && !has_finished).then(|| context.isolation.guard());
+        if !has_finished {
+            context.fence.note_task(orders.clone());
+        }
         // A session may begin before the engine has listed its containers, and request the log at once.
         let stored = status.as_ref().filter(|status| !status.removed);
         if let Some(container) = stored.and_then(|status| status.container_id.clone()) {

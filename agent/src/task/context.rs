@@ -12,6 +12,7 @@ use crate::{
     clock::Clock,
     confinement::Confinement,
     executor::{Executor, FoundContainer},
+    fence::Fence,
     files::Files,
     ingress,
     isolation::Isolation,
@@ -41,6 +42,7 @@ pub(crate) struct Context {
     pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) census: Census,
     pub(crate) isolation: Isolation,
+    pub(crate) fence: Fence,
     pub(crate) networks: Networks,
     pub(crate) files: Files,
     pub(crate) volumes: Volumes,
@@ -70,12 +72,14 @@ impl Context {
         ),
     ) -> Self {
         let directory = Arc::<ContainerDirectory>::default();
+        let volumes = Volumes::new(
+            Arc::clone(&executor),
+            Arc::clone(&directory),
+            host_volumes_dir,
+        );
         Self {
-            volumes: Volumes::new(
-                Arc::clone(&executor),
-                Arc::clone(&directory),
-                host_volumes_dir,
-            ),
+            fence: Fence::new(Arc::clone(&clock), volumes.grants.clone()),
+            volumes,
             confinement: Confinement::new(networks.node(), Arc::clone(&directory)),
             cleanup: ImageCleanup::new(executor.clone(), directory.clone(), files.clone(), images),
             api_sockets,

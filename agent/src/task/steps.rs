@@ -6,6 +6,7 @@
 
 mod confinement;
 mod covers;
+mod fence;
 mod files;
 mod sidecar;
 mod supervise;
@@ -279,6 +280,7 @@ impl Actor {
             || !self.has_no_alias().await
             || !self.may_use_volumes().await
             || !self.is_safe_to_start().await
+            || !self.holds_standby_lease(&container).await
             || !self.take_permit().await
         {
             return;
@@ -292,6 +294,10 @@ impl Actor {
                 // The next preparation finds a container that is left, and leads here again.
                 let _ = self.context.executor.remove(&container).await;
                 return self.make_again().await;
+            }
+            // The lease may have expired during the wait for a permit or for the engine.
+            if !self.holds_standby_lease(&container).await {
+                return self.leave();
             }
             match self.try_start(&container, tries).await {
                 Ok(address) => {
@@ -381,6 +387,7 @@ impl Actor {
         self.leave();
         let task = self.task();
         let context = self.context.clone();
+        context.fence.note_stopping(task);
         let is_last = !context.has_other_ready_task(task, self.assignment().service_id);
         let closed = context.drain(task);
         // No other task can take the clients before this one has handed over.
@@ -415,6 +422,7 @@ impl Actor {
         };
         self.reporter.hindered("stopping".to_owned());
         let executor = self.context.executor.clone();
+        self.context.fence.note_stopping(self.task());
         let mut tries = 0;
         loop {
             tries += 1;
@@ -537,6 +545,7 @@ impl Actor {
             .release(self.task());
         self.context.ingress.set_mounts(self.task(), Vec::new());
         self.guarded = None;
+        self.context.fence.note_finished(self.task());
         match self.leftover {
             LeftoverState::Nothing => self.gone_for_good().await,
             LeftoverState::Perhaps | LeftoverState::Container(_) => self.phase = Phase::Finished,

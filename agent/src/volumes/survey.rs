@@ -126,12 +126,13 @@ impl Volumes {
     }
 
     /// Returns the ids of the tasks whose containers run. An error of the engine is ignored here, because the survey
-    /// itself then fails too.
+    /// itself then fails too. A task that its fence has frozen is left out, because its volumes may have been promoted.
     pub(super) async fn running_tasks(&self) -> Vec<String> {
         let containers = self.executor.list().await.unwrap_or_default();
         containers
             .into_iter()
             .filter(|container| matches!(container.state, ContainerState::Running { .. }))
+            .filter(|container| !self.freezes.is_fenced(&container.container))
             .map(|container| container.task_id.to_string())
             .collect()
     }

@@ -109,9 +109,10 @@ impl NodeVolumeData for VolumeData {
 }
 
 impl VolumeData {
-    /// Takes the connection of a move from another node.
+    /// Takes the connection of a move or a standby from another node.
     pub fn accept(&self, node: muster_types::id::NodeId, connection: crate::dial::Stream) {
-        tokio::spawn(self.volumes.expected.clone().accept(node, connection));
+        let expected = self.volumes.expected.clone();
+        tokio::spawn(expected.accept(node, connection, self.volumes.grants.clone()));
     }
 
     fn store(&self, name: &str) -> Result<&dyn VolumeStore, Status> {

@@ -21,6 +21,7 @@ pub mod owners;
 mod presence;
 pub mod removal;
 pub(crate) mod sidecars;
+pub mod standby_leases;
 pub mod standbys;
 pub mod unreported;
 pub mod writers;
@@ -271,14 +272,17 @@ pub fn is_pinned(state: &State, task: &Task) -> bool {
 
 /// Returns whether some node may have newer data than a volume of the task. A task that has a node must not start then.
 pub(crate) fn are_in_doubt(state: &State, task: &Task) -> bool {
+    pinned_at(state, task)
+        .any(|(volume, pinning)| pinning != Pinning::Never && is_in_doubt(state, volume))
+}
+
+/// Returns whether some node may have newer data than the volume's node.
+fn is_in_doubt(state: &State, volume: &Volume) -> bool {
     let volume_state = state.volumes();
-    pinned_at(state, task).any(|(volume, pinning)| {
-        pinning != Pinning::Never
-            && (volume_state.is_unconfirmed()
-                || volume_state.lacks_reports(&volume.name)
-                || volume_state.has_rival(volume)
-                || volume_state.superseded_on(volume).is_some())
-    })
+    volume_state.is_unconfirmed()
+        || volume_state.lacks_reports(&volume.name)
+        || volume_state.has_rival(volume)
+        || volume_state.superseded_on(volume).is_some()
 }
 
 /// Returns whether the task must stop. It must if an operation holds one of its volumes, or if its node is drained

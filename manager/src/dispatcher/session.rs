@@ -18,11 +18,17 @@ use muster_core::{
     plan::shutdown,
     rejection::Rejection,
     state::{CommandOutcome, State},
-    volumes::operations::standbys,
+    volumes::{
+        operations::standbys,
+        standby_leases::{self, LeaseVerdict},
+    },
 };
 use muster_proto::{
     convert::ConvertError,
-    v1::{self, agent_message, manager_message::Welcome},
+    v1::{
+        self, agent_message,
+        manager_message::{HeartbeatAck, Welcome},
+    },
 };
 use muster_raft::{
     changes::debounce::Debouncer,
@@ -34,7 +40,7 @@ use muster_types::{
     assignment::TaskReport,
     endpoint::ClosedPort,
     id::NodeId,
-    node::{NodeDescription, NodeOrders},
+    node::{NodeDescription, NodeOrders, NodeState},
     route::table::RouteTable,
 };
 use tokio::{
@@ -105,12 +111,18 @@ pub(super) struct Session {
     outbox: Outbox,
     /// In order of arrival.
     unsettled: FuturesOrdered<BoxFuture<'static, Result<CommittedMessage, ProposeError>>>,
-    /// Sequence numbers of heartbeats whose lease is not granted yet.
-    beats: FuturesOrdered<BoxFuture<'static, u64>>,
+    /// Heartbeats whose lease is not granted yet.
+    beats: FuturesOrdered<BoxFuture<'static, LeaseRequest>>,
     logs: LogStreams,
     debounce: Debouncer,
     down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
     shutting_down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
+}
+
+/// The part of a heartbeat that its acknowledgement depends on.
+struct LeaseRequest {
+    sequence: u64,
+    fences: Vec<agent_message::StandbyFence>,
 }
 
 /// An agent's message that is committed to the log.
@@ -126,8 +138,8 @@ enum Event {
     LeadershipLost(Leadership),
     Received(Option<Result<Box<v1::AgentMessage>, Status>>),
     Settled(Result<CommittedMessage, ProposeError>),
-    /// A majority has confirmed that this manager led when the heartbeat with this number arrived.
-    Backed(u64),
+    /// A majority has confirmed that this manager led when this heartbeat arrived.
+    Backed(LeaseRequest),
     Changed,
     Check(OwnedMutexGuard<()>),
     /// The set of nodes that are down or shutting down has changed.
@@ -245,7 +257,7 @@ impl Session {
                     )
                 }
                 Some(settled) = self.unsettled.next() => Event::Settled(settled),
-                Some(sequence) = self.beats.next() => Event::Backed(sequence),
+                Some(request) = self.beats.next() => Event::Backed(request),
                 Ok(()) = self.down.changed() => Event::Down,
                 Ok(()) = self.shutting_down.changed() => Event::Down,
                 () = self.debounce.changed(), if self.turn.is_none() && self.outbox.may_take_delta() => Event::Changed,
@@ -282,13 +294,15 @@ impl Session {
                     ));
                 }
                 Event::Settled(settled) => self.settle(settled)?,
-                Event::Backed(sequence) => {
-                    self.outbox
-                        .ack_heartbeat(v1::manager_message::HeartbeatAck {
-                            sequence,
-                            may_shut_down: self.may_shut_down(),
-                            grace_ms: millis(self.leases.promise_grace()),
-                        });
+                Event::Backed(request) => {
+                    let mut ack = HeartbeatAck {
+                        sequence: request.sequence,
+                        may_shut_down: self.may_shut_down(),
+                        grace_ms: millis(self.leases.promise_grace()),
+                        ..HeartbeatAck::default()
+                    };
+                    self.judge_fences(request.fences, &mut ack);
+                    self.outbox.ack_heartbeat(ack);
                 }
                 Event::Changed => self.turn = Some(self.views.clone().turn().boxed()),
                 Event::Check(_turn) => {
@@ -307,6 +321,28 @@ impl Session {
                     .outbox
                     .put_log(v1::manager_message::Message::Volumes(request)),
                 Event::MaySend => {}
+            }
+        }
+    }
+
+    /// Adds the leases of standbys to an acknowledgement. A node is Ready only once this leader has applied the entries
+    /// of earlier terms, which may include a promotion.
+    fn judge_fences(&self, fences: Vec<agent_message::StandbyFence>, ack: &mut HeartbeatAck) {
+        if fences.is_empty() || self.leases.state(self.node) != NodeState::Ready {
+            return;
+        }
+        for fence in fences {
+            let Ok(id) = fence.id.parse() else {
+                continue;
+            };
+            let verdict = self
+                .replica
+                .read(|state| standby_leases::verdict(state, self.node, id, &fence.volumes));
+            match verdict {
+                LeaseVerdict::Granted => ack.granted_fences.push(fence.id),
+                LeaseVerdict::Released => ack.released_fences.push(fence.id),
+                LeaseVerdict::Obsolete => ack.obsolete_fences.push(fence.id),
+                LeaseVerdict::Withheld => {}
             }
         }
     }
@@ -342,7 +378,10 @@ impl Session {
                 self.leases
                     .set_shutting_down(self.node, heartbeat.is_shutting_down);
                 self.leases.renew(self.node, self.timing.lease);
-                self.grant(heartbeat.sequence);
+                self.grant(LeaseRequest {
+                    sequence: heartbeat.sequence,
+                    fences: heartbeat.fences,
+                });
                 self.update_monitor();
                 self.describe(heartbeat.description)?;
                 heartbeat
@@ -378,10 +417,10 @@ impl Session {
     /// new leader counts from its election. The confirmation is valid however long this manager was
     /// paused or cut off meanwhile. The leader's own record of the lease needs no such care,
     /// because an error there only makes it wait longer for the node.
-    fn grant(&mut self, sequence: u64) {
+    fn grant(&mut self, request: LeaseRequest) {
         let confirmed = self.quorum_contact.clone().since(Instant::now());
         self.beats
-            .push_back(confirmed.map(move |()| sequence).boxed());
+            .push_back(confirmed.map(move |()| request).boxed());
     }
 
     /// Keeps the ports in memory only, because the node reports them again to the next leader.

@@ -3,6 +3,7 @@
 //! The managers store a [`Standby`], and send [orders](StandbyOrders) to its two nodes. Rounds are not in the log. The
 //! nodes [report](StandbyReport) how old the copy is, and the leader keeps that in memory.
 
+mod fence;
 mod orders;
 mod settings;
 
@@ -11,6 +12,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    fence::lease_span,
     orders::{
         CopyReport, SenderReport, StandbyFailure, StandbyOrder, StandbyOrders, StandbyReport,
         StandbyStep,
@@ -25,17 +27,6 @@ use crate::{
     version::Version,
     volume::Marker,
 };
-
-/// Time that the primary has to notice the expiry of its lease and to freeze its tasks.
-const FREEZE_MARGIN: Duration = Duration::from_secs(2);
-/// The clocks of two hosts may differ by one part in this many.
-const DRIFT_DIVISOR: u32 = 20;
-
-/// Returns how long a primary with this [fence](Standby::fence) serves after its last lease.
-#[must_use]
-pub fn lease_span(fence: Duration) -> Duration {
-    fence.saturating_sub(FREEZE_MARGIN + fence / DRIFT_DIVISOR)
-}
 
 /// The copy of a stack's volumes on a second node.
 ///

@@ -28,6 +28,8 @@ enum ContainerEvent {
     Checked(CheckKind, Result<(), String>),
     RoutesProbed(Result<(), String>),
     NetworkLost,
+    /// The fence has frozen or thawed it.
+    FenceChanged,
 }
 
 /// The last verdicts of a container's checks. A check that the task does not have passes, except for the primary check.
@@ -118,17 +120,27 @@ impl Actor {
         let mut exited = executor.wait(&container);
         let is_sidecar = self.owner_service().is_some();
         let mut owner_exit = std::pin::pin!(super::sidecar::owner_exit(&*executor, &container));
+        let fence = self.context.fence.clone();
+        let task = self.task();
+        let mut is_frozen = false;
         loop {
             let event = tokio::select! {
                 biased;
                 () = stop.given() => ContainerEvent::StopOrdered,
                 result = &mut exited => ContainerEvent::Exited(result),
                 () = &mut owner_exit, if is_sidecar => ContainerEvent::NetworkLost,
+                () = fence.until_frozen_is(task, !is_frozen) => ContainerEvent::FenceChanged,
                 finding = examined(&mut checkup) => ContainerEvent::Examined(finding),
                 Some(checked) = changes.next() => checked,
             };
             match event {
                 ContainerEvent::StopOrdered => return,
+                ContainerEvent::FenceChanged => {
+                    is_frozen = !is_frozen;
+                    if !is_frozen {
+                        self.reporter.recovered();
+                    }
+                }
                 ContainerEvent::NetworkLost => {
                     self.has_lost_network = true;
                     self.leave();
@@ -163,6 +175,9 @@ impl Actor {
             }
             if self.phase == Phase::Leaving {
                 return;
+            }
+            if is_frozen {
+                self.reporter.hindered(super::fence::FROZEN.to_owned());
             }
         }
     }

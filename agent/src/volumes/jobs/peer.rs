@@ -23,7 +23,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::dial::{Dial, Stream};
+use crate::{
+    dial::{Dial, Stream},
+    fence::{Grants, LEASE_GREETING},
+};
 
 /// Maximum wait for the sender, which gets its job after the receiver, perhaps from another leader.
 const SENDER_TIMEOUT: Duration = Duration::from_mins(2);
@@ -65,14 +68,17 @@ impl ExpectedPeers {
         }
     }
 
-    /// Passes an incoming connection to the job that expects it. Any other connection is closed.
-    pub(crate) async fn accept(self, node: NodeId, mut connection: Stream) {
-        if let Ok(Ok(id)) = timeout(GREETING_TIMEOUT, connection.read_u128()).await
-            && let Some(receiver) = self
-                .0
-                .locked()
-                .remove(&(UploadId::from_bits(id), node.to_string()))
-        {
+    /// Passes an incoming connection to the job that expects it, or to `grants` if it is for leases. Any other
+    /// connection is closed.
+    pub(crate) async fn accept(self, node: NodeId, mut connection: Stream, grants: Grants) {
+        let Ok(Ok(id)) = timeout(GREETING_TIMEOUT, connection.read_u128()).await else {
+            return;
+        };
+        if id == LEASE_GREETING {
+            return grants.serve(node, connection).await;
+        }
+        let key = (UploadId::from_bits(id), node.to_string());
+        if let Some(receiver) = self.0.locked().remove(&key) {
             let _ = receiver.send(connection);
         }
     }
@@ -154,7 +160,7 @@ mod tests {
             near.write_u128(id).await.unwrap();
             peers
                 .clone()
-                .accept(NodeId::from_bits(node), Box::new(far))
+                .accept(NodeId::from_bits(node), Box::new(far), Grants::default())
                 .await;
             assert_eq!(connection.await.is_ok(), is_accepted);
         }
