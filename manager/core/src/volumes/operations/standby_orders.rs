@@ -16,7 +16,10 @@ use super::moves::VolumeGroup;
 use crate::{
     assign,
     state::{OperationStep, State},
-    volumes::standbys::of_move,
+    volumes::{
+        is_in_doubt,
+        standbys::{current_volumes, of_move},
+    },
 };
 
 /// Returns `None` while the nodes may know more than the state. They then continue with their last orders.
@@ -37,7 +40,11 @@ pub fn of_node(state: &State, node: NodeId) -> Option<StandbyOrders> {
             orders.sends.push(order);
         } else if standby.node == node {
             let tasks = sample_tasks(state, cluster, standby);
-            let order = order(state, standby, standby.primary, tasks);
+            let mut order = order(state, standby, standby.primary, tasks);
+            // A restored state may lack the promotion of this very copy. A lease would then thaw the former primary.
+            if current_volumes(state, standby).any(|volume| is_in_doubt(state, volume)) {
+                order.fence = None;
+            }
             orders.receives.push(order);
         }
     }
