@@ -13,7 +13,7 @@ use muster_core::{
     volumes::{
         effects::DataEffect,
         operations::{
-            stack_moves,
+            stack_moves, standby_orders,
             standbys::{self, Failover, FailoverObstacle, NoStandby, PromotionError},
         },
         standbys::groups,
@@ -455,7 +455,12 @@ fn a_recovered_cluster_keeps_the_copy_but_does_not_rely_on_the_fence() {
     let rejected = promote(&mut cluster, true);
     assert!(matches!(rejected, Err(PromotionError::Unusable(_))));
 
+    let orders = |cluster: &Cluster| standby_orders::of_node(&cluster.world.state, standby.node);
+    assert_eq!(orders(&cluster), None);
+
     cluster.commit(Command::Volumes(VolumeCommand::Confirm));
+    let receives = orders(&cluster).expect("orders").receives;
+    assert_eq!(receives[0].fence, None, "the standby grants no lease");
     let rejected = promote(&mut cluster, false);
     assert!(matches!(rejected, Err(PromotionError::NoFence(_))));
     promote(&mut cluster, true).expect("accepted");

@@ -8,10 +8,13 @@ use std::{
 use muster_core::{
     command::{Command, OperationCommand, StackCommand, VolumeCommand},
     stacks::{self, DeploymentDriver, StackPlan, release::DeployRequest},
-    state::{CommandOutcome, OperationFailure, OperationStep},
-    volumes::operations::{
-        driver::{self, JobReport, JobState},
-        moves, standbys,
+    state::CommandOutcome,
+    volumes::{
+        operations::{
+            driver::{self, JobReport, JobState},
+            last_round, moves, standby_orders, standbys,
+        },
+        standbys::of_move,
     },
 };
 use muster_types::{
@@ -19,7 +22,9 @@ use muster_types::{
     id::{NodeId, StandbyId, UploadId},
     node::{Availability, NodeSpec},
     stack::{ReleaseService, RevisionStatus},
-    standby::{CopyReport, LABEL, Standby, StandbyReport},
+    standby::{
+        CopyReport, LABEL, SenderReport, Standby, StandbyFailure, StandbyReport, StandbyStep,
+    },
     task::Task,
     task_state::TaskState,
     time::Timestamp,
@@ -171,13 +176,15 @@ impl Cluster {
         let cluster = view(&self.world);
         let mut commands = Vec::new();
         for operation in &cluster.state.operations().active {
-            let fails = self.does_last_round_fail && operation.step == OperationStep::FinalCopy;
-            let report = JobReport {
+            let done = JobReport {
                 state: JobState::Done,
-                failure: fails.then(|| OperationFailure::Job("the disk is full".to_owned())),
                 ..JobReport::default()
             };
-            let step = driver::next(cluster, operation, &report, &report);
+            let (reader, writer) = match of_move(cluster.state, operation) {
+                Some(standby) => last_round::reports(cluster, operation, standby, &done, &done),
+                None => (done.clone(), done),
+            };
+            let step = driver::next(cluster, operation, &reader, &writer);
             commands.extend(step.map(Command::from));
         }
         let drain = moves::next_of_drains(cluster, &mut self.ids);
@@ -227,14 +234,36 @@ impl Cluster {
                     copy.moment = Some(now);
                 }
             }
-            let seal = row.promotion.map(|promotion| promotion.version);
-            let report = CopyReport {
+            let orders = standby_orders::of_node(&self.world.state, row.node).unwrap_or_default();
+            let order = orders.receives.iter().find(|order| order.id == row.id);
+            let mut report = CopyReport {
                 age: copy.moment.map(|moment| now.since(moment)),
                 silence: now.since(copy.granted_at),
                 is_ready: true,
-                sealed: seal.filter(|_| !self.do_seals_hang),
                 ..CopyReport::default()
             };
+            match order.map(|order| order.step) {
+                Some(StandbyStep::Seal(version)) if !self.do_seals_hang => {
+                    report.sealed = Some(version);
+                }
+                Some(StandbyStep::LastRound(_)) if self.does_last_round_fail => {
+                    report.failure = Some(StandbyFailure::DiskFull);
+                }
+                Some(StandbyStep::LastRound(version)) => {
+                    let mut tasks = self.world.state.tasks_of_node(row.primary);
+                    let writes = |task: &Task| !task.template.spec.container.mounts.is_empty();
+                    assert!(!tasks.any(|task| writes(task) && task.holds_resources()));
+                    report.last_round = Some(version);
+                }
+                Some(StandbyStep::Seal(_) | StandbyStep::Rounds) | None => {}
+            }
+            let sender = SenderReport {
+                is_caught_up: is_connected,
+                last_round: report.last_round,
+                ..SenderReport::default()
+            };
+            let of_primary = reports.entry(row.primary).or_default();
+            of_primary.sends.insert(row.id, sender);
             let of_node = reports.entry(row.node).or_default();
             of_node.copies.insert(row.id, report);
         }
