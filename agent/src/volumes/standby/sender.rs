@@ -365,6 +365,11 @@ impl RoundSender {
             self.status.send_modify(|status| {
                 status.report.done_bytes = process_status.done_bytes;
                 status.report.total_bytes = process_status.total_bytes;
+                // The first round may take hours, and its progress shows that the nodes are connected.
+                if process_status.done_bytes > 0 {
+                    let failure = &mut status.report.failure;
+                    failure.take_if(|failure| *failure == StandbyFailure::Unreachable);
+                }
             });
             if let Some(report) = process_status.round {
                 return Ok(report);
