@@ -12,6 +12,8 @@ pub mod daemon;
 pub mod engine;
 pub mod knot;
 pub mod laptop;
+pub mod ledger;
+pub mod machines;
 pub mod registry;
 pub mod released;
 pub mod routes;

@@ -284,6 +284,10 @@ impl Machine {
             .env_clear()
             .env("HOME", &self.dir)
             .env("PATH", format!("{}:{path}", self.dir.display()));
+        // A sandbox sets this for a test with relaxed timers.
+        if let Some(timeout) = std::env::var_os("MUSTER_ELECTION_TIMEOUT") {
+            command.env("MUSTER_ELECTION_TIMEOUT", timeout);
+        }
     }
 
     /// Runs a script on the machine, and returns its output.

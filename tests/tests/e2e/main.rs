@@ -91,6 +91,7 @@ mod shop;
 mod short_outages;
 mod shutdown;
 mod stacks;
+mod standby;
 mod status;
 mod store;
 mod surviving_containers;

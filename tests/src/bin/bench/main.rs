@@ -25,6 +25,7 @@ mod ports;
 mod routes;
 mod service;
 mod stacks;
+mod standby;
 mod volume_data;
 mod volumes;
 mod writes;
@@ -136,6 +137,8 @@ enum Benchmark {
     Volumes(volumes::VolumesOptions),
     /// Moves beside rsync, backups and restores beside restic, and a move of PostgreSQL under pgbench
     VolumeData(volume_data::VolumeDataOptions),
+    /// Standby copies: power cuts, drains and reboots under PostgreSQL, and the cost of rounds
+    Standby(standby::StandbyOptions),
     /// Routes beside nginx, HAProxy, Traefik and Caddy
     Routes(routes::RoutesOptions),
     /// Two hosts: a published port and an idle worker, compared with another version
@@ -211,6 +214,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::Networks(size)) => networks::run(binary, size)?,
         Some(Benchmark::Volumes(size)) => volumes::run(binary, &size)?,
         Some(Benchmark::VolumeData(size)) => volume_data::run(binary, &size)?,
+        Some(Benchmark::Standby(options)) => standby::run(binary, &options)?,
         Some(Benchmark::Routes(size)) => routes::run(binary, &size)?,
         Some(Benchmark::Dashboard { services }) => dashboard::run(binary, services),
         Some(Benchmark::LogSink) => log_sink::run(binary),

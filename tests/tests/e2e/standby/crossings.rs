@@ -1,0 +1,103 @@
+//! Standby copies beside other features: tokens, rollbacks, backups, an upgrade, and the recovery of a quorum.
+
+use std::path::Path;
+
+use muster_lab::{machine::Disk, require};
+use muster_tests::{
+    binary,
+    ledger::{self, Loss},
+    machines::{self, MachineCluster},
+    released::{self, ReleasedBinary},
+};
+
+use super::{AFTER, AUTOMATIC, Project, VOLUME, boot};
+
+const MANUAL: &str = "{standby: {after: 10s, every: 1s, max_pause: 5s}}";
+const COPY_ID: &str = "muster volume inspect --format '{{.Standby.ID}}' shop_db";
+
+#[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
+fn without_max_loss_a_copy_follows_each_release_and_waits_for_an_admin() {
+    require!(machines::present());
+    let cluster = boot(3);
+    ledger::push_busybox(&cluster);
+    ledger::write_project(&cluster, "files.yml", MANUAL);
+    cluster.sh("muster node update --availability pause host1
+        muster cluster update --access-port 7443
+        muster stack allow shop --port 8080
+        muster token create ci --role deployer --stack shop >../token");
+    let deployer = format!(
+        "MUSTER_TOKEN=$(cat ../token) muster -H https://{}:7443",
+        cluster.hosts.address(0)
+    );
+    cluster.until(&format!("{deployer} node ls"));
+    cluster.sh(&format!("{deployer} up --quiet"));
+    let mut project = Project::deployed(cluster);
+    let (primary, standby, first_task) = project.protected();
+
+    let cluster = &project.cluster;
+    cluster.until_shown(&format!("{deployer} volume ls"), "behind");
+    let copy = cluster.sh(COPY_ID);
+    cluster.sh(&format!("RELEASE=2 {deployer} up --quiet"));
+    cluster.sh(&format!("{deployer} stack rollback --quiet shop"));
+    cluster.sh(
+        "mkdir ../store; muster backup-store add nas $PWD/../store; muster volume backup shop_db",
+    );
+    assert_eq!(cluster.sh(COPY_ID), copy);
+    assert_eq!(project.continues_on(primary, first_task), Loss::default());
+    let (_, _, task) = project.protected();
+
+    let cluster = &project.cluster;
+    let promote = format!("volume promote {VOLUME}");
+    cluster.rejected(&format!("muster {promote} --yes"), "is not down");
+    cluster.isolate(primary);
+    cluster.until_shown("muster status", "no max_loss that allows a failover");
+    // Nothing freezes a primary without max_loss.
+    project.keeps_serving(primary, task, AFTER);
+    cluster.rejected(&format!("muster {promote} --yes"), "may still serve");
+    cluster.power_off(primary);
+    cluster.reconnect();
+    cluster.rejected(&format!("muster {promote} --host-is-off"), "--yes");
+    let promote = format!("{promote} --host-is-off --yes");
+    cluster.rejected(&format!("{deployer} {promote}"), "admin");
+    assert_eq!(cluster.host_of(VOLUME), primary);
+    let said = cluster.sh(&format!("muster {promote} 2>&1"));
+    assert!(said.contains("s old"), "{said}");
+    assert!(!project.continues_on(standby, task).rows.is_empty());
+}
+
+#[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
+fn two_upgraded_managers_get_a_copy_and_one_continues_after_the_loss_of_its_quorum() {
+    require!(machines::present());
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let cluster = MachineCluster::make(&release.path(), 2, 2, Disk::Image);
+    ledger::push_busybox(&cluster);
+    ledger::write_project(&cluster, "files.yml", "{}");
+    cluster.until("muster up --quiet");
+    let mut project = Project::deployed(cluster);
+    let cluster = &project.cluster;
+    let primary = cluster.host_of(VOLUME);
+    let standby = 1 - primary;
+    let task = project.client.wait_serving(primary);
+
+    cluster.via.set(standby);
+    cluster.upgrade(standby, Path::new(binary()));
+    cluster.until_node(standby, "Ready");
+    cluster.until_shown("muster cluster update --standby 2m", "upgrade");
+    cluster.upgrade(primary, Path::new(binary()));
+    ledger::write_project(cluster, "files.yml", AUTOMATIC);
+    cluster.until("muster up --quiet");
+    assert_eq!(project.protected(), (primary, standby, task));
+    project
+        .cluster
+        .until_shown("muster cluster check", "no quorum to promote it");
+
+    project.lose_with_writes(primary);
+    project.cluster.until("muster recover");
+    project.cluster.until(&format!(
+        "muster volume promote --yes --host-is-off {VOLUME}"
+    ));
+    project.continues_on(standby, task);
+    project.cluster.power_on(primary);
+    assert_eq!(project.wait_copy(), primary);
+    assert_eq!(project.client.check(standby), Loss::default());
+}
