@@ -29,6 +29,7 @@ use std::{
 
 use muster_proto::v1::{agent_message::StandbyFence, manager_message::HeartbeatAck};
 use muster_types::{
+    assignment::Assignment,
     id::{StandbyId, TaskId},
     standby::StandbyOrder,
 };
@@ -200,6 +201,19 @@ impl Fence {
         self.state.send_modify(|state| {
             state.tasks.insert(id, task);
         });
+    }
+
+    /// Adds the claims of `known` that `new` lacks, if a fence applies to their volumes.
+    pub(crate) fn keep_claims(&self, known: &Assignment, new: &mut Assignment) {
+        let state = self.state.borrow();
+        for claim in &known.volumes {
+            let mut fences = state.leases.terms();
+            if fences.any(|(_, terms)| terms.volumes.contains(&claim.name))
+                && new.volumes.iter().all(|kept| kept.name != claim.name)
+            {
+                new.volumes.push(claim.clone());
+            }
+        }
     }
 
     /// Lets the fence kill the task in place of freezing it.

@@ -93,10 +93,17 @@ fn accepts(known: &Assignment, new: &Assignment) -> bool {
         let flags = [of.awaits_volumes, of.awaits_writers, of.is_confined];
         (flags, of.data_owner.clone())
     };
+    // A volume may get pinned while its task runs. The rounds and the fence of a standby find the task by its claim.
+    let has_new_claim = new
+        .volumes
+        .iter()
+        .any(|claim| known.volumes.iter().all(|held| held.name != claim.name));
     let is_newer = || {
         new.desired > known.desired
             || new.desired == known.desired
-                && (new.template != known.template || conditions(new) != conditions(known))
+                && (new.template != known.template
+                    || conditions(new) != conditions(known)
+                    || has_new_claim)
     };
     new.fence > known.fence || new.fence == known.fence && is_newer()
 }
@@ -220,7 +227,7 @@ impl Roster {
         let news: Vec<Arc<Assignment>> = assign
             .into_iter()
             .filter(|new| self.is_news(new))
-            .map(Arc::new)
+            .map(|new| Arc::new(self.with_fenced_claims(new)))
             .collect();
         for assignment in news {
             let acted = if assignment.desired >= DesiredState::Shutdown {
@@ -249,6 +256,20 @@ impl Roster {
     fn unnamed(&self, named: &BTreeSet<TaskId>) -> Vec<TaskId> {
         let known = self.orders.keys().copied().chain(self.intake.tasks());
         known.filter(|task| !named.contains(task)).collect()
+    }
+
+    /// The managers withdraw a task's claims when its volumes are promoted on another node. The fence needs them until
+    /// the task has finished, also after a restart of the daemon.
+    fn with_fenced_claims(&self, mut new: Assignment) -> Assignment {
+        let fence = &self.context.fence;
+        if let Some(waiting) = self.intake.get(new.task_id) {
+            fence.keep_claims(waiting, &mut new);
+        }
+        if let Some(known) = self.orders.get(&new.task_id) {
+            let known = known.borrow().assignment.clone();
+            fence.keep_claims(&known, &mut new);
+        }
+        new
     }
 
     fn is_news(&self, new: &Assignment) -> bool {

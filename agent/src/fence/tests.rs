@@ -322,6 +322,23 @@ async fn a_former_primary_kills_its_task_and_only_then_forgets_the_fence() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_task_keeps_only_those_withdrawn_claims_that_have_a_fence() {
+    let host = PrimaryHost::fenced().await;
+    let daemon = host.start_daemon();
+    let mut new = Assignment::clone(&fixture::assignment(1));
+    let mut known = new.clone();
+    known.volumes = order().claims;
+    let cache = Claim {
+        name: "cache".to_owned(),
+        ..known.volumes[0].clone()
+    };
+    known.volumes.push(cache);
+    daemon.fence.keep_claims(&known, &mut new);
+    daemon.fence.keep_claims(&known, &mut new);
+    assert_eq!(new.volumes, order().claims);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_task_starts_after_a_reboot_until_it_has_a_lease() {
     let host = PrimaryHost::fenced().await;
     let mut stamp = FenceStamp::read(host.dir.path()).unwrap();

@@ -13,7 +13,7 @@ use muster_core::{
 };
 use muster_proto::v1::volume_request::Request;
 use muster_raft::{
-    platform::{self, Platform},
+    platform::{self, Platform, clock::Clock},
     replica::Replica,
 };
 use muster_types::{
@@ -45,6 +45,8 @@ pub(crate) struct StandbyKeeper {
     pub(crate) leases: Leases,
     pub(crate) sessions: Sessions,
     pub(crate) platform: Platform,
+    /// The clock on which the leases record when a node went down. The wall clock may be behind it.
+    pub(crate) clock: Arc<dyn Clock>,
     /// Wakes the runner of the operations, because a command may have begun a move.
     pub(crate) operations: Arc<Notify>,
 }
@@ -111,7 +113,7 @@ impl StandbyKeeper {
 
     async fn decide(&self, ids: &mut RandomIds) {
         let liveness = self.leases.liveness();
-        let now = self.platform.clock.now();
+        let now = self.clock.now();
         let commands = self.replica.read(|state| {
             let view = ClusterView {
                 state,
@@ -161,7 +163,9 @@ impl StandbyKeeper {
                 continue;
             };
             let leases = self.leases.clone();
-            let requested_at = self.platform.clock.now();
+            let requested_at = self.clock.now();
+            // A promotion waits for the time between a node's loss and a report, which must not include a jump.
+            self.leases.tick(requested_at);
             open.nodes.insert(node);
             open.tasks.spawn(platform::inherit(async move {
                 match exchange(&session, &orders).await {

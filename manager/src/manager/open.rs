@@ -238,6 +238,7 @@ pub(super) async fn start(
         leases: leases.clone(),
         sessions: sessions.clone(),
         platform: platform.clone(),
+        clock: replication.clock.clone(),
         operations: Arc::clone(&operations),
     };
     tasks.spawn(platform.run(standbys.run(stop.clone())));

@@ -8,7 +8,7 @@ use muster_types::{
     volume::Volume,
 };
 
-use super::is_in_doubt;
+use super::{is_in_doubt, unknown_generation};
 use crate::state::State;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,16 +31,40 @@ pub fn verdict(state: &State, node: NodeId, id: StandbyId, volumes: &[String]) -
         .filter_map(|name| state.volumes().get(name))
         .filter(|volume| volume.node == Some(node))
         .collect();
-    if on_node.iter().any(|volume| is_in_doubt(state, volume)) {
-        return LeaseVerdict::Withheld;
-    }
     match state.standbys().get(id) {
-        Some(standby) if standby.primary == node && standby.promotion.is_none() => {
-            LeaseVerdict::Granted
+        Some(standby) if standby.primary != node || standby.promotion.is_some() => {
+            LeaseVerdict::Withheld
         }
-        Some(_) => LeaseVerdict::Withheld,
+        Some(standby) if standby.is_recovered && may_be_promoted(state, &on_node) => {
+            LeaseVerdict::Withheld
+        }
+        Some(_) => LeaseVerdict::Granted,
         None if on_node.is_empty() => LeaseVerdict::Obsolete,
-        // A promotion takes all volumes at once.
+        None if may_be_promoted(state, &on_node) || awaits_former_tasks(state, node, volumes) => {
+            LeaseVerdict::Withheld
+        }
         None => LeaseVerdict::Released,
     }
+}
+
+/// Returns whether a restored state may lack a promotion of these volumes. A promotion takes them all at once, so one
+/// confirmed volume rules it out, unless a node has reported a later generation of another.
+fn may_be_promoted(state: &State, volumes: &[&Volume]) -> bool {
+    volumes.iter().all(|volume| is_in_doubt(state, volume))
+        || volumes
+            .iter()
+            .any(|volume| unknown_generation(state, volume).is_some())
+}
+
+/// Returns whether some of the volumes were promoted, and the node has yet to stop tasks. A promotion leaves a volume
+/// behind whose data was replaced after the copy began.
+fn awaits_former_tasks(state: &State, node: NodeId, volumes: &[String]) -> bool {
+    let was_promoted = volumes.iter().any(|name| {
+        let lost = state.standbys().lost_period(name);
+        lost.is_some_and(|lost| lost.node == node)
+    });
+    was_promoted
+        && state
+            .tasks_of_node(node)
+            .any(|task| !task.is_active() && task.holds_resources())
 }

@@ -1,6 +1,7 @@
 //! Standby copies: their settings and their node, planned absence, promotion, and the return of a host.
 
 mod cluster;
+mod leases;
 
 use std::time::Duration;
 
