@@ -1,6 +1,6 @@
 //! The ledgers of `tests/ledger`, and a client that records which rows they have acknowledged.
 //!
-//! A ledger stores each row in its databases, after a file in a second volume to which the row refers. It has two requests:
+//! A ledger stores each row in its databases, after a file in a second volume to which the row refers.
 //!
 //! | Request | Response |
 //! |---|---|

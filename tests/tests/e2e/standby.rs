@@ -74,7 +74,7 @@ impl Project {
         self.cluster.reconnect();
     }
 
-    /// Waits until a later task than `task` serves with the volumes on this host. Checks the ledger, and returns its loss.
+    /// Waits until a successor of `task` serves with the volumes on this host. Checks the ledger, and returns its loss.
     #[track_caller]
     fn continues_on(&mut self, host: usize, task: TaskStart) -> Loss {
         self.client.wait_successor(host, task);

@@ -1,6 +1,6 @@
 //! Standby copies beside other features: tokens, rollbacks, backups, an upgrade, and the recovery of a quorum.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use muster_lab::{machine::Disk, require};
 use muster_tests::{
@@ -10,9 +10,14 @@ use muster_tests::{
     released::{self, ReleasedBinary},
 };
 
-use super::{AFTER, AUTOMATIC, Project, VOLUME, boot};
+use super::{AFTER, AUTOMATIC, PROBLEM_KINDS, Project, VOLUME, boot};
 
 const MANUAL: &str = "{standby: {after: 10s, every: 1s, max_pause: 5s}}";
+/// It responds with the name of its container.
+const BLOG: &str = "services:
+  web: {image: 'ledger-busybox:1', restart: always, ports: ['8081:80'], volumes: ['db:/db']}
+volumes: {db: {}}
+";
 const COPY_ID: &str = "muster volume inspect --format '{{.Standby.ID}}' shop_db";
 
 #[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
@@ -68,6 +73,7 @@ fn without_max_loss_a_copy_follows_each_release_and_waits_for_an_admin() {
 #[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
 fn two_upgraded_managers_get_a_copy_and_one_continues_after_the_loss_of_its_quorum() {
     require!(machines::present());
+    require!(require::command(&["curl", "--version"]));
     let release = require!(ReleasedBinary::of(released::V0_3));
     let cluster = MachineCluster::make(&release.path(), 2, 2, Disk::Image);
     ledger::push_busybox(&cluster);
@@ -87,17 +93,39 @@ fn two_upgraded_managers_get_a_copy_and_one_continues_after_the_loss_of_its_quor
     ledger::write_project(cluster, "files.yml", AUTOMATIC);
     cluster.until("muster up --quiet");
     assert_eq!(project.protected(), (primary, standby, task));
-    project
-        .cluster
-        .until_shown("muster cluster check", "no quorum to promote it");
+
+    // The host that will survive has a stack of its own.
+    let cluster = &project.cluster;
+    let blog = format!("{BLOG}x-muster: {AUTOMATIC}");
+    fs::write(cluster.project().join("blog.yml"), blog).expect("a file");
+    let update = format!("muster node update {}", cluster.name(primary));
+    cluster.sh(&format!(
+        "{update} --availability pause; muster up --quiet -p blog -f blog.yml; {update} --availability active"
+    ));
+    assert_eq!(ledger::wait_copy(cluster, "blog_db"), primary);
+    let visit = format!(
+        "curl -fsSm 5 http://{}:8081/",
+        cluster.hosts.address(standby)
+    );
+    let container = cluster.until(&visit);
+    cluster.until_shown("muster cluster check", "no quorum to promote it");
+    cluster.until_shown("muster cluster check", "max_loss makes it freeze");
 
     project.lose_with_writes(primary);
+    project.cluster.until(&format!("! {visit}"));
+    // These are the steps of docs/runbook/two-hosts.md.
     project.cluster.until("muster recover");
     project.cluster.until(&format!(
         "muster volume promote --yes --host-is-off {VOLUME}"
     ));
     project.continues_on(standby, task);
+    project.cluster.sh("muster volume adopt blog_db");
+    assert_eq!(project.cluster.until(&visit), container);
+
     project.cluster.power_on(primary);
+    project
+        .cluster
+        .until_shown(PROBLEM_KINDS, "volume-missed-writes");
     assert_eq!(project.wait_copy(), primary);
     assert_eq!(project.client.check(standby), Loss::default());
 }
