@@ -34,6 +34,7 @@ use crate::{
     volumes::{
         blocking,
         directory::VolumeDirectory,
+        freeze::Freeze,
         jobs::{peer, record_last_pass},
         process::{VolumeProcess, is_final},
         writers::Purpose,
@@ -76,6 +77,8 @@ struct RoundSender {
     /// The number of freezes since the latest commit.
     wasted_freezes: u32,
     retry_delay: Duration,
+    /// Set during a freeze. It outlasts the process, so the tasks are thawed even if that has to be killed.
+    frozen_tasks: Option<Freeze>,
 }
 
 /// Sends rounds until the order is withdrawn.
@@ -92,6 +95,7 @@ pub(super) async fn run(
         freeze: Duration::ZERO,
         wasted_freezes: 0,
         retry_delay: RETRY_MIN,
+        frozen_tasks: None,
     };
     tokio::select! {
         () = withdrawn(order) => {}
@@ -166,6 +170,7 @@ impl RoundSender {
         };
         drop(connection);
         process.stop().await;
+        self.frozen_tasks = None;
         result
     }
 
@@ -268,9 +273,10 @@ impl RoundSender {
                 })?;
             request.set_step(Step::Capture);
             request.freezers.clone_from(&freeze.freezers);
+            self.frozen_tasks = Some(freeze);
             process.request_round(&request).await;
             report = self.next_report(process).await?;
-            drop(freeze);
+            self.frozen_tasks = None;
         }
         if report.event() == Event::Thawed {
             let freeze = Duration::from_millis(report.frozen_ms);
