@@ -44,6 +44,10 @@ const CHECKPOINT_BYTES: usize = 256 << 20;
 /// Maximum share of the daily comparison in one round, in seconds of the day.
 const COMPARED_SECONDS_MAX: u64 = 3_600;
 
+const ABSENT: &str = "does not exist; mount its disk, or put the data back";
+const REPLACED: &str = "is not the directory that the standby copy was made from; mount its disk, \
+                        or turn the stack's standby off and on to copy the new directory";
+
 /// A volume, and what the receiver has of it.
 #[derive(Debug)]
 struct SentVolume {
@@ -71,9 +75,10 @@ pub(super) struct RoundSender {
 }
 
 impl SentVolume {
+    /// `finding` ends with the next step.
     fn missing(&self, finding: &str) -> io::Error {
         io::Error::other(CopyError::Missing(format!(
-            "{} {finding}; mount its disk, or put the data back",
+            "{} {finding}",
             self.path.display()
         )))
     }
@@ -83,11 +88,11 @@ impl SentVolume {
         let Some(mut source) =
             unless_vanished(Source::open(&self.path, mem::take(&mut self.tree)))?
         else {
-            return Err(self.missing("does not exist"));
+            return Err(self.missing(ABSENT));
         };
         let inode = source.root.metadata()?.ino();
         if source.tree.inode != 0 && source.tree.inode != inode {
-            return Err(self.missing("is not the directory that the standby copy was made from"));
+            return Err(self.missing(REPLACED));
         }
         source.tree.inode = inode;
         source.last_id = self.last_id;
@@ -96,7 +101,7 @@ impl SentVolume {
         self.last_id = source.last_id;
         self.tree = source.tree;
         if source.single_file.is_some() && !self.path.is_file() {
-            return Err(self.missing("does not exist"));
+            return Err(self.missing(ABSENT));
         }
         result
     }
