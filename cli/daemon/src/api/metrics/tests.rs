@@ -7,23 +7,27 @@ use muster_agent::metrics::{ContainerCounts, NodeMetrics, PortTraffic};
 use muster_core::{
     action::Action,
     apply::apply,
-    cluster::liveness::Liveness,
-    command::{Command, CommandEntry},
+    cluster::liveness::{ClusterView, Liveness},
+    command::{Command, CommandEntry, StandbyCommand, VolumeCommand},
     state::LogPosition,
+    volumes::standbys::groups,
 };
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
     endpoint::Protocol,
-    id::{ClusterId, NodeId, ServiceId, TaskId},
+    id::{ClusterId, NodeId, ServiceId, StandbyId, TaskId, VolumeId},
+    mount::{Mount, MountSource, VolumeOptions},
     node::NodeSpec,
     restart::RestartRecord,
-    service::{Mode, ServiceSpec},
+    service::{Mode, STACK_LABEL, ServiceSpec},
+    standby::{CopyReport, Standby, StandbyReport, label},
     task::{Slot, TaskStatus},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
     timings::TimingCounts,
     version::{Fence, Term, Version},
+    volume::ExpectedContent,
 };
 
 use super::{
@@ -205,6 +209,12 @@ fn everything() -> Exposition {
     Tally::default().write(&mut out, &state);
     cluster::write(&mut out, &state, &liveness());
     super::backups::write(&mut out, &state, state.stamped());
+    let view = ClusterView {
+        state: &state,
+        liveness: &liveness(),
+        now: state.stamped(),
+    };
+    super::standbys::write(&mut out, view);
     super::routes::write_certificates(&mut out, &state, &Default::default(), state.stamped());
     out
 }
@@ -274,6 +284,88 @@ fn services_beyond_the_limit_are_added_up() {
         "muster_service_ready_tasks{service=\"(others)\"} 3",
     ] {
         assert!(text.lines().any(|shown| shown == line), "{line}");
+    }
+}
+
+/// Returns a cluster whose stack `shop` has a volume on node 1 and a standby on node 2.
+fn cluster_with_standby() -> (State, StandbyId) {
+    let mut state = cluster_of(0);
+    let mut spec = Box::new(ServiceSpec::new("db", "database:1"));
+    spec.labels
+        .insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.labels.insert(label("max_loss"), "2m".to_owned());
+    spec.task.container.mounts.push(Mount {
+        source: MountSource::Volume {
+            name: "data".to_owned(),
+            options: VolumeOptions::default(),
+        },
+        target: "/data".to_owned(),
+        read_only: false,
+    });
+    let id = ServiceId::from_bits(1);
+    run(&mut state, Command::CreateService { id, spec });
+    let adoption = VolumeCommand::Replace {
+        id: VolumeId::from_bits(1),
+        name: "data".to_owned(),
+        node: Some(NodeId::from_bits(1)),
+        content: ExpectedContent::Existing,
+    };
+    run(&mut state, Command::Volumes(adoption));
+    let group = groups(&state).pop().expect("a group");
+    let id = StandbyId::from_bits(1);
+    let row = Standby {
+        id,
+        stack: group.stack,
+        primary: group.primary,
+        node: NodeId::from_bits(2),
+        volumes: group.volumes,
+        settings: group.settings,
+        fence: group.settings.fence(),
+        since: Timestamp::EPOCH,
+        promotion: None,
+        is_recovered: false,
+    };
+    run(&mut state, StandbyCommand::Put(Box::new(row)).into());
+    (state, id)
+}
+
+#[test]
+fn a_standby_copy_is_behind_while_it_is_missing_or_too_old() {
+    let (state, id) = cluster_with_standby();
+    for (age, behind) in [(None, "1"), (Some(12), "0"), (Some(61), "1")] {
+        let copy = CopyReport {
+            age: age.map(Duration::from_secs),
+            ..CopyReport::default()
+        };
+        let report = StandbyReport {
+            copies: [(id, copy)].into(),
+            ..StandbyReport::default()
+        };
+        let mut liveness = liveness();
+        liveness.note_standby(NodeId::from_bits(2), report, Timestamp::EPOCH);
+        let view = ClusterView {
+            state: &state,
+            liveness: &liveness,
+            now: Timestamp::EPOCH,
+        };
+        let mut out = Exposition::default();
+        super::standbys::write(&mut out, view);
+        let text = out.into_text();
+        let value = |metric: &str| {
+            let line = text.lines().find(|line| line.starts_with(metric))?;
+            line.rsplit(' ').next()
+        };
+        let age = age.map(|seconds| seconds.to_string());
+        assert_eq!(
+            value("muster_standby_age_seconds{stack=\"shop\""),
+            age.as_deref(),
+            "{text}"
+        );
+        assert_eq!(
+            value("muster_standby_behind{stack=\"shop\""),
+            Some(behind),
+            "{text}"
+        );
     }
 }
 

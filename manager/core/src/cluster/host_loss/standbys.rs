@@ -15,7 +15,6 @@ use muster_types::{
     stack::owner,
     standby::{LostPeriod, PromotionCause, Standby, lease_span},
     time::Timestamp,
-    volume::VolumeCopy,
 };
 
 use super::{FailoverForecast, LossCause, LossEffect, LossQuery, LossSubject, Outcome};
@@ -27,7 +26,7 @@ use crate::{
             failover_obstacle, gap, gap_of_group, lacking_copy, lacking_node, peak_age,
         },
     },
-    command::{Command, StandbyCommand, VolumeCommand},
+    command::StandbyCommand,
     preview::Simulation,
     state::State,
     volumes::{
@@ -263,16 +262,7 @@ pub(super) fn with_future_standbys(view: ClusterView<'_>) -> Option<State> {
         return None;
     }
     let mut simulation = Simulation::new(view.state.clone(), view.liveness, view.now);
-    for volume in view.state.volumes().pinned() {
-        if let Some(node) = volume.node
-            && !volume.content.has_data()
-        {
-            let marked = VolumeCopy::Marked(volume.marker());
-            let changes = vec![(volume.name.clone(), Some(marked))];
-            let _ = simulation.apply(Command::Volumes(VolumeCommand::Report { node, changes }));
-        }
-    }
-    for (number, group) in (1..).zip(standbys::groups(simulation.state())) {
+    for (number, group) in (1..).zip(standbys::groups(view.state)) {
         let state = simulation.state();
         let Ok(node) = choose(ClusterView { state, ..view }, &group) else {
             continue;

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod leases;
+mod verdicts;
 
 use std::time::Duration;
 
