@@ -97,7 +97,7 @@ impl Leases {
     }
 
     /// Records what a node has reported about its standbys, in response to a request that was sent at `at`.
-    pub(crate) fn note_standby(&self, node: NodeId, report: StandbyReport, at: Timestamp) {
+    pub fn note_standby(&self, node: NodeId, report: StandbyReport, at: Timestamp) {
         self.ledger().note_standby(node, report, at);
     }
 

@@ -8,6 +8,7 @@ pub mod election;
 pub mod jobs;
 pub mod lease;
 pub mod log_matching;
+pub mod promotion;
 pub mod stamps;
 pub mod stopping;
 pub mod volumes;

@@ -20,6 +20,7 @@ pub mod invariants;
 pub mod network;
 pub mod run;
 pub mod schedules;
+pub mod standby;
 pub mod starvation;
 pub mod trace;
 pub mod volumes;

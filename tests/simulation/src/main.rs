@@ -1,7 +1,7 @@
 //! Does one run in this process: `muster-simulation --seed 17`. Prints the violations and exits
 //! with 1, or with 0 if there are none.
 
-use muster_simulation::{starvation::Starvation, volumes::PlantedBug};
+use muster_simulation::{standby::StandbyBug, starvation::Starvation, volumes::PlantedBug};
 use std::{thread, time::Duration};
 
 use clap::{Parser, ValueEnum};
@@ -25,6 +25,12 @@ struct Args {
     /// Starves the hosts in this way, instead of the usual run.
     #[arg(long, value_enum)]
     starve: Option<Starvation>,
+    /// Fails the nodes of a database with a standby copy, instead of the usual run.
+    #[arg(long)]
+    standby: bool,
+    /// Plant a bug in those nodes
+    #[arg(long, value_enum, requires = "standby")]
+    plant_in_standby: Option<StandbyBug>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -82,6 +88,14 @@ fn main() -> anyhow::Result<()> {
         }
         (_, Some(how)) => {
             Some(runtime.block_on(muster_simulation::starvation::run(args.seed, how)))
+        }
+        (_, None) if args.standby => {
+            let run = muster_simulation::standby::run(
+                args.seed,
+                args.print.into(),
+                args.plant_in_standby,
+            );
+            Some(runtime.block_on(run))
         }
         (_, None) => None,
     };

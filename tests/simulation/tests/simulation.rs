@@ -16,6 +16,9 @@ use std::{
 const SEEDS: (u64, u64) = (1, 200);
 /// Last seed of the gate.
 const GATE_SEEDS: u64 = 25;
+/// Last seed of the runs with a standby in the gate, and in the full tier.
+const GATE_STANDBY_SEEDS: u64 = 3;
+const STANDBY_SEEDS: u64 = 40;
 
 fn run(seed: u64, more: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster-simulation"));
@@ -127,6 +130,44 @@ fn the_invariants_of_volumes_find_planted_bugs() {
     ] {
         let found = (SEEDS.0..=SEEDS.1)
             .find(|seed| said(&run(*seed, &["--plant", bug])).contains(violation));
+        println!("{bug}: seed {found:?}");
+        assert!(found.is_some(), "no seed finds the bug {bug}");
+    }
+}
+
+/// Returns whether one of the runs has promoted a copy.
+fn assert_standby_seeds_hold(last: u64) -> bool {
+    let mut has_promoted = false;
+    for seed in 1..=last {
+        let output = run(seed, &["--standby"]);
+        let text = said(&output);
+        assert!(
+            output.status.success(),
+            "{text}replay it with `cargo run -p muster-simulation -- --standby --print events --seed {seed}`"
+        );
+        has_promoted |= !text.contains("faults: 0");
+    }
+    has_promoted
+}
+
+#[test]
+fn a_standby_is_promoted_only_after_the_fence_and_within_max_loss() {
+    assert!(assert_standby_seeds_hold(GATE_STANDBY_SEEDS));
+}
+
+#[muster_lab::test(full, minutes = 15)]
+fn further_seeds_with_a_standby_hold() {
+    assert!(assert_standby_seeds_hold(STANDBY_SEEDS));
+}
+
+#[muster_lab::test(full, minutes = 15)]
+fn the_invariants_of_promotions_find_planted_bugs() {
+    for (bug, violation) in [
+        ("never-freezes", "acknowledges a write to generation"),
+        ("copy-seems-current", "more than max_loss"),
+    ] {
+        let flags = ["--standby", "--plant-in-standby", bug];
+        let found = (1..=STANDBY_SEEDS).find(|seed| said(&run(*seed, &flags)).contains(violation));
         println!("{bug}: seed {found:?}");
         assert!(found.is_some(), "no seed finds the bug {bug}");
     }

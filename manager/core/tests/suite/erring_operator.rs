@@ -5,6 +5,7 @@
 //! The decisions are the real ones of the core. [`site`] models the agents, and this file the manager's API.
 
 mod site;
+mod standby;
 
 use muster_core::{
     cluster::liveness::ClusterView,
@@ -17,7 +18,7 @@ use muster_core::{
     volumes,
     volumes::{
         effects,
-        operations::{backups, moves::VolumeGroup, origins, origins::ListedBackup},
+        operations::{backups, moves::VolumeGroup, origins, origins::ListedBackup, standbys},
         removal,
     },
 };
@@ -53,6 +54,9 @@ enum Rules {
     DisksKnowNoSuccessor,
     NoNodeIsAwaited,
     PruneUnconfirmed,
+    PrimaryNeverFreezes,
+    /// The age of a standby copy counts from the last lease, and not from the last round.
+    CopiesSeemCurrent,
 }
 
 /// What the service mounts.
@@ -60,11 +64,13 @@ enum Rules {
 struct Layout {
     names: [&'static str; 3],
     has_log: bool,
+    has_standby: bool,
 }
 
 const ONE_VOLUME: Layout = Layout {
     names: VOLUMES,
     has_log: false,
+    has_standby: false,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +97,13 @@ enum Step {
     StartHosts,
     BackUpInStaging,
     BackUpInRehearsal,
+    /// The host keeps running, and reaches no other.
+    CutOff(u32),
+    ToggleRounds,
+    ToggleMaxLoss,
+    Promote {
+        is_host_off: bool,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -141,7 +154,6 @@ struct Operator {
     layout: Layout,
     saved: State,
     store: Vec<Backup>,
-    writes: u32,
 }
 
 impl Layout {
@@ -152,6 +164,9 @@ impl Layout {
             let key = if is_path(name) { "bind" } else { "pinned" };
             spec::set(&mut spec, &format!("{key}={name}"));
             target.clone_into(&mut spec.task.container.mounts[at].target);
+        }
+        if self.has_standby {
+            standby::add_labels(&mut spec);
         }
         spec
     }
@@ -182,8 +197,10 @@ impl Operator {
             rules,
             layout,
             store: Vec::new(),
-            writes: FOREIGN_WRITE,
         };
+        if layout.has_standby {
+            operator.toggle_max_loss();
+        }
         operator.take(Step::Deploy);
         assert!(!operator.site.containers.is_empty());
         operator.take(Step::SaveState);
@@ -207,6 +224,13 @@ impl Operator {
         let names = self.layout.names;
         let hosts = self.site.hosts.clone();
         let node_id = |host: u32| hosts[&host];
+        if matches!(step, Step::Adopt(_) | Step::Reset | Step::RestoreVolume(_)) {
+            if standbys::check_replacement(self.site.view(), &name).is_err() {
+                return;
+            }
+            // These commands give up the writes of an unreachable host, and do not stop it.
+            self.site.power_off_unreachable_hosts();
+        }
         match step {
             Step::Deploy => self.deploy(&name),
             Step::Rename => self.deploy(names[usize::from(name == names[0])]),
@@ -252,19 +276,13 @@ impl Operator {
                 writes: [FOREIGN_WRITE].into(),
             }),
             Step::BackUpInRehearsal => self.rehearse(&name),
+            Step::CutOff(host) => _ = self.site.off.insert(node_id(host)),
+            Step::ToggleRounds => self.site.standby.are_rounds_stalled ^= true,
+            Step::ToggleMaxLoss => self.toggle_max_loss(),
+            Step::Promote { is_host_off } => self.promote(&name, is_host_off),
         }
         self.site.settle();
-        for ((_, name), node) in &self.site.containers {
-            if let Some(disk) = self.site.disks.get_mut(&(*node, name.clone())) {
-                self.writes += 1;
-                disk.writes.insert(self.writes);
-                self.site
-                    .owed
-                    .entry(name.clone())
-                    .or_default()
-                    .insert(self.writes);
-            }
-        }
+        self.site.write(self.site.running_containers());
     }
 
     fn deploy(&mut self, volume: &str) {
@@ -558,9 +576,18 @@ fn search(
     layouts: Vec<Layout>,
     runner: &mut TestRunner,
 ) -> Result<(), TestError<(Layout, Vec<Step>)>> {
+    search_with(rules, layouts, step(), runner)
+}
+
+fn search_with(
+    rules: Rules,
+    layouts: Vec<Layout>,
+    step: impl Strategy<Value = Step>,
+    runner: &mut TestRunner,
+) -> Result<(), TestError<(Layout, Vec<Step>)>> {
     let histories = (
         prop::sample::select(layouts),
-        prop::collection::vec(step(), 1..24),
+        prop::collection::vec(step, 1..24),
     );
     runner.run(&histories, |(layout, steps)| {
         let mut operator = Operator::new(rules, layout);
@@ -578,8 +605,13 @@ fn no_mistake_loses_data_that_its_command_did_not_name() {
         failure_persistence: None,
         ..config(400)
     };
-    let layouts =
-        [VOLUMES, PATHS].map(|names| [false, true].map(|has_log| Layout { names, has_log }));
+    let layouts = [VOLUMES, PATHS].map(|names| {
+        [false, true].map(|has_log| Layout {
+            names,
+            has_log,
+            ..ONE_VOLUME
+        })
+    });
     if let Err(found) = search(
         Rules::Present,
         layouts.concat(),
@@ -597,6 +629,7 @@ fn a_path_whose_node_follows_from_other_data_is_pinned_before_its_task_starts() 
         Layout {
             names: PATHS,
             has_log: true,
+            ..ONE_VOLUME
         },
     );
     [Rename, Drain(1), Remove, RemoveVolumes, Deploy]
@@ -641,7 +674,7 @@ fn a_copy_that_missed_its_successor_waits_for_the_other_nodes() {
                 Rules::Present,
                 Layout {
                     names,
-                    has_log: false,
+                    ..ONE_VOLUME
                 },
             );
             assert!(operator.site.containers.is_empty(), "{names:?}");

@@ -1,6 +1,8 @@
 //! A cluster with the real `apply`, planner and driver of operations, and hosts with modelled disks. Data is a set of
 //! numbered writes. The disks know nothing of the replicated state but what the leader sends to agents.
 
+mod standby;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -22,8 +24,9 @@ use muster_core::{
         operations::{
             driver,
             driver::{JobReport, JobState},
-            moves,
+            last_round, moves,
         },
+        standbys::of_move,
         unreported,
     },
 };
@@ -40,6 +43,7 @@ use muster_types::{
     volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
 
+use self::standby::StandbyHosts;
 use super::Rules;
 use crate::world::{World, node_id};
 
@@ -49,6 +53,8 @@ const ROUND: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 12;
 
 pub(super) type Writes = BTreeSet<u32>;
+/// A task with one of its volumes, and its node.
+pub(super) type Container = ((TaskId, String), NodeId);
 
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
@@ -99,7 +105,7 @@ pub(super) struct Site {
     pub(super) ids: Ids,
     /// The node that each host is, or was last.
     pub(super) hosts: BTreeMap<u32, NodeId>,
-    /// Includes all nodes whose hosts have left.
+    /// The nodes that no other one reaches. Includes those that are only cut off, and all whose hosts have left.
     pub(super) off: BTreeSet<NodeId>,
     pub(super) disks: BTreeMap<(NodeId, String), Disk>,
     /// What moves and restores have written at their targets.
@@ -109,6 +115,8 @@ pub(super) struct Site {
     /// The node of each container, for each of its volumes.
     pub(super) containers: BTreeMap<(TaskId, String), NodeId>,
     pub(super) violation: Option<String>,
+    pub(super) standby: StandbyHosts,
+    written_at: BTreeMap<u32, Timestamp>,
     /// Nodes that have been off since a restore of the state.
     unheard: BTreeSet<NodeId>,
     /// Writes that a task has lacked without a violation.
@@ -134,6 +142,8 @@ impl Site {
             owed: BTreeMap::new(),
             containers: BTreeMap::new(),
             violation: None,
+            standby: StandbyHosts::default(),
+            written_at: BTreeMap::new(),
             unheard: BTreeSet::new(),
             excused: Writes::new(),
             rules,
@@ -180,6 +190,33 @@ impl Site {
         self.containers.retain(|_, own| *own != node);
     }
 
+    pub(super) fn power_off_unreachable_hosts(&mut self) {
+        self.containers.retain(|_, node| !self.off.contains(node));
+    }
+
+    /// Returns the containers that are not frozen.
+    pub(super) fn running_containers(&self) -> Vec<Container> {
+        let mut containers: Vec<Container> = self.containers.clone().into_iter().collect();
+        containers.retain(|((_, name), node)| !self.is_frozen(*node, name));
+        containers
+    }
+
+    /// Lets each of the containers take one write.
+    pub(super) fn write(&mut self, containers: Vec<Container>) {
+        for container in containers {
+            let ((_, name), node) = &container;
+            let Some(disk) = self.disks.get_mut(&(*node, name.clone())) else {
+                continue;
+            };
+            let latest = self.written_at.keys().next_back();
+            let write = latest.unwrap_or(&super::FOREIGN_WRITE) + 1;
+            disk.writes.insert(write);
+            self.written_at.insert(write, self.now);
+            self.owed.entry(name.clone()).or_default().insert(write);
+            self.check_single_primary(&container);
+        }
+    }
+
     /// Returns what `muster restore` on the first host makes of a saved state.
     pub(super) fn restored(&self, mut saved: State) -> State {
         let survivor = Survivor {
@@ -202,7 +239,7 @@ impl Site {
             token: muster_fixtures::token(Role::Worker),
             others: OtherTokens::Voided,
         });
-        for node in self.hosts_that_are_on() {
+        for node in self.hosts.clone().into_values() {
             if self.state.node(node).is_none() {
                 self.power_off(node);
             }
@@ -292,6 +329,7 @@ impl Site {
             if self.state.volumes().is_unconfirmed() {
                 self.commit(Command::Volumes(VolumeCommand::Confirm));
             }
+            self.run_standbys();
             self.run_operations();
             let input = PlanInput {
                 state: &self.state,
@@ -321,8 +359,9 @@ impl Site {
 
     pub(super) fn survey(&mut self, node: NodeId) {
         self.unheard.remove(&node);
-        let here = self.containers.iter().filter(|(_, own)| **own == node);
-        let names: Vec<_> = unreported::in_use(&self.state, here.map(|((task, _), _)| *task))
+        let running = self.running_containers().into_iter();
+        let here = running.filter(|(_, own)| *own == node);
+        let names: Vec<_> = unreported::in_use(&self.state, here.map(|((task, _), _)| task))
             .into_iter()
             .collect();
         if !names.is_empty() {
@@ -409,7 +448,11 @@ impl Site {
                     }
                 }
             }
-            if let Some(command) = driver::next(self.view(), &row, &report, &report) {
+            let (reader, writer) = match of_move(&self.state, &row) {
+                Some(standby) => last_round::reports(self.view(), &row, standby, &report, &report),
+                None => (report.clone(), report),
+            };
+            if let Some(command) = driver::next(self.view(), &row, &reader, &writer) {
                 self.commit(command);
             }
         }
@@ -484,7 +527,8 @@ impl Site {
     fn check_data(&mut self, node: NodeId, name: &String) {
         let known = self.state.volumes();
         let disk = &self.disks[&(node, name.clone())];
-        let lacking = &self.owed.get(name).cloned().unwrap_or_default() - &disk.writes;
+        let owed = &self.owed.get(name).cloned().unwrap_or_default() - &self.standby.given_up;
+        let lacking = &owed - &disk.writes;
         let is_provisional = known.get(name).is_some_and(|volume| {
             (volume.provisional_for.is_some() || volume.unsearched.is_some())
                 && known.is_contested(volume)
