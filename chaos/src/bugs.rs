@@ -280,7 +280,7 @@ mod tests {
     fn every_bug_applies_to_the_present_code() {
         muster_lab::require!(muster_lab::require::command(&["git", "--version"]));
         let bugs = bank(false).unwrap();
-        assert!(bugs.len() >= 30);
+        assert!(bugs.len() >= 36);
         for bug in bugs {
             git_apply(&["--check"], &bug.path)
                 .context(bug.name)
