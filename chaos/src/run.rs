@@ -15,6 +15,7 @@ mod presets;
 mod record;
 mod rounds;
 mod services;
+mod standby;
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +29,7 @@ use anyhow::{Context, Result, ensure};
 pub use self::presets::{Preset, PresetOptions};
 use self::{
     driver::Scenario, faults::Fault, operations::Operation, postgres::Postgres, record::Recorder,
-    services::DesiredState,
+    services::DesiredState, standby::Standby,
 };
 use crate::{
     lab::{self, Disk, Lab, Machine, Software},
@@ -59,7 +60,7 @@ pub struct RunOptions {
     #[arg(long, value_delimiter = ',', value_parser = names(operations::ALL.iter().map(|operation| operation.name)))]
     operations: Vec<String>,
     /// Restart no process, and check that memory, descriptors and disk use stay flat
-    #[arg(long, conflicts_with_all = ["faults", "operations"])]
+    #[arg(long, conflicts_with_all = ["faults", "operations", "standby"])]
     soak: bool,
     /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
     #[arg(long, value_name = "PATH")]
@@ -68,8 +69,11 @@ pub struct RunOptions {
     #[arg(long, value_name = "PATH")]
     released: Option<PathBuf>,
     /// Also run PostgreSQL from this image, such as target/shop/patroni.tar, and aim faults at its primary
-    #[arg(long, value_name = "ARCHIVE", conflicts_with = "soak")]
+    #[arg(long, value_name = "ARCHIVE", conflicts_with_all = ["soak", "standby"])]
     postgres: Option<PathBuf>,
+    /// Also run a stack with a standby copy, aim faults at its primary, and compare each failover with its prediction
+    #[arg(long)]
+    standby: bool,
     /// Directory for the page and the logs (default: a new one in target/chaos)
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -115,10 +119,12 @@ impl RunOptions {
             .iter()
             .filter(|fault| is_chosen(&self.faults, fault.name, fault.restarts))
         {
-            if self.postgres.is_some() && fault.victim == faults::Victim::WithoutData {
+            if (self.postgres.is_some() || self.standby)
+                && fault.victim == faults::Victim::WithoutData
+            {
                 ensure!(
                     self.faults.is_empty(),
-                    "{} needs a host without volumes; leave out --postgres",
+                    "{} needs a host without volumes; leave out --postgres and --standby",
                     fault.name
                 );
             } else if (0..lab::HOSTS).any(|host| fault.fits(self.engine.of(host))) {
@@ -176,6 +182,7 @@ struct Run {
     recorder: Recorder,
     desired: Mutex<DesiredState>,
     postgres: OnceLock<Postgres>,
+    standby: OnceLock<Standby>,
     logs: PathBuf,
 }
 
@@ -203,6 +210,7 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         recorder: Recorder::new(),
         desired: Mutex::default(),
         postgres: OnceLock::new(),
+        standby: OnceLock::new(),
         logs,
     };
     let binary = run.lab.import(&binary, "current")?;
@@ -309,6 +317,11 @@ impl Run {
             if let Some(image) = &options.postgres {
                 let deployed = Postgres::deploy(self, image)?;
                 self.postgres.get_or_init(|| deployed);
+                self.converge()?;
+            }
+            if options.standby {
+                let deployed = Standby::deploy(self)?;
+                self.standby.get_or_init(|| deployed);
                 self.converge()?;
             }
             rounds::play(self, selection, seed, options)

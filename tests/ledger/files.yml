@@ -1,6 +1,6 @@
 services:
   app:
-    image: ledger-busybox:1
+    image: ${IMAGE:-ledger-busybox:1}
     command: sh /ledger.sh
     restart: always
     environment: {RELEASE: "${RELEASE:-1}"}

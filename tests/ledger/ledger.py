@@ -1,4 +1,4 @@
-"""A ledger in PostgreSQL, MariaDB and SQLite, whose rows refer to uploads. tests/src/ledger.rs has the protocol."""
+"""A ledger in PostgreSQL, MariaDB and SQLite, whose rows refer to uploads. tests/lab/src/ledger.rs has the protocol."""
 
 import hashlib
 import os

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A ledger for busybox, in a plain file whose rows refer to uploads. tests/src/ledger.rs has the protocol.
+# A ledger for busybox, in a plain file whose rows refer to uploads. tests/lab/src/ledger.rs has the protocol.
 # The script starts the server, which then runs it for each request.
 set -e
 uptime() { cut -d' ' -f1 /proc/uptime; }
@@ -11,7 +11,9 @@ start)
     cp "$0" /tmp/cgi-bin/ledger
     chmod +x /tmp/cgi-bin/ledger
     touch /db/rows
-    exec serve
+    trap 'exit 0' TERM
+    httpd -f -h /tmp &
+    wait
     ;;
 check)
     printf 'Content-Type: text/plain\r\n\r\n'

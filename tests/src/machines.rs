@@ -47,6 +47,7 @@ pub fn present() -> Result<(), String> {
     hosts::present()?;
     small_disk::present()?;
     require::static_busybox()?;
+    require::command(&["curl", "--version"])?;
     require::command(&["cc", "--version"])
 }
 

@@ -7,7 +7,7 @@ cp "$(command -v busybox)" "$(command -v nginx)" bin/
 # One binary has both programs, and its name selects one.
 cp "$(command -v redis-check-rdb)" bin/redis-server
 ldd bin/* 2>/dev/null | grep -o '\s/[^ ]*' | sort -u | xargs cp --parents -t .
-for tool in sh awk cat httpd sleep timeout wget; do ln -s busybox bin/$tool; done
+for tool in sh awk cat chmod cp cut grep httpd mkdir sleep sync timeout touch wget; do ln -s busybox bin/$tool; done
 echo root:x:0:0::/:/bin/sh >etc/passwd
 echo root:x:0: >etc/group
 printf '%4000s\n' slow >www/slow

@@ -13,6 +13,7 @@ use super::{
     operations::{self, Operation, Operator},
     postgres,
     record::SpanKind,
+    standby,
 };
 use crate::lab::{HOSTS, Machine, ProcessKind, until};
 
@@ -115,7 +116,7 @@ pub(super) fn play(
     Ok(())
 }
 
-/// With PostgreSQL, such a fault comes alone, and lasts until another member is the primary.
+/// With PostgreSQL or a standby, such a fault comes alone, and lasts until another host has the primary.
 fn deposes(fault: &Fault) -> bool {
     [
         faults::power_loss::FAULT.name,
@@ -270,7 +271,11 @@ impl<'a> Dealer<'a> {
         let primary = postgres
             .map(|_| until(500, || postgres::primary(run)))
             .transpose()?;
-        let strikes = self.strikes(primary.map(|(_, host)| host.index));
+        let standby = self.run.standby.get();
+        let ledger_host = standby
+            .map(|_| until(500, || standby::primary(run)))
+            .transpose()?;
+        let strikes = self.strikes(primary.map(|(_, host)| host.index).or(ledger_host));
         if strikes.is_empty() {
             if !self.faults.all.is_empty() {
                 self.misses += 1;
@@ -293,6 +298,8 @@ impl<'a> Dealer<'a> {
         let deposed = postgres
             .filter(|_| deposes(strikes[0].0))
             .map(|postgres| (postgres, postgres.timeline(run)));
+        let standby = standby.filter(|_| deposes(strikes[0].0));
+        let loses_primary = deposed.is_some() || standby.is_some();
         // The volume must not move to a host that is wiped, and a drain would wait for the lost primary.
         let wipes = strikes
             .iter()
@@ -300,7 +307,7 @@ impl<'a> Dealer<'a> {
         let required = strikes.iter().find_map(|(fault, _)| fault.operation());
         let operation = required.or_else(|| {
             self.disturbed.draw(&mut self.rng, |operation| {
-                !(is_failover || (wipes || deposed.is_some()) && operation.has_host)
+                !(is_failover || (wipes || loses_primary) && operation.has_host)
             })
         });
         let operator = operation
@@ -311,6 +318,9 @@ impl<'a> Dealer<'a> {
         }
         let prediction = is_failover
             .then(|| Prediction::without(run, strikes[0].1.host))
+            .transpose()?;
+        let failover_prediction = standby
+            .map(|standby| standby.predict(run, strikes[0].1.host, is_failover))
             .transpose()?;
         let struck = thread::scope(|scope| {
             let operating = operation.zip(operator).map(|(operation, operator)| {
@@ -329,6 +339,9 @@ impl<'a> Dealer<'a> {
             let hold = |host: &Machine| {
                 if let Some((postgres, timeline)) = deposed {
                     postgres.wait_failover(run, host, timeline)?;
+                }
+                if let Some((standby, predicted)) = standby.zip(failover_prediction.as_ref()) {
+                    standby.wait_failover(run, predicted)?;
                 }
                 if let Some(prediction) = &prediction {
                     return convergence::failover(run, host).map(|()| prediction.check(run, host));

@@ -12,6 +12,7 @@ pub mod ext4;
 pub mod hosts;
 #[cfg(feature = "http")]
 pub mod http;
+pub mod ledger;
 pub mod machine;
 pub mod namespace;
 mod ports;

@@ -81,6 +81,16 @@ fn postgresql_loses_no_row_with_the_host_of_its_primary() {
     invariants_hold(&[&image, "--faults=power-loss,partition", "--operations=none"]);
 }
 
+#[muster_lab::test(full, failover, minutes = 15)]
+fn a_stack_fails_over_to_its_standby_as_predicted() {
+    invariants_hold(&[
+        "--standby",
+        "--engine=embedded",
+        "--faults=power-loss,partition",
+        "--operations=none",
+    ]);
+}
+
 #[muster_lab::test(full, failover)]
 fn simulated_agents_survive_the_loss_of_nodes_and_of_the_leader() {
     require!(hosts::present());

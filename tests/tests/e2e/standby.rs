@@ -7,12 +7,20 @@ mod databases;
 mod fence;
 mod readme;
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
-use muster_lab::{machine::Disk, require};
+use muster_lab::{
+    ledger::{LedgerClient, Loss, TaskStart},
+    machine::Disk,
+    require,
+};
 use muster_tests::{
-    binary,
-    ledger::{self, LedgerClient, Loss, TaskStart},
+    binary, ledger,
     machines::{self, MachineCluster},
 };
 
@@ -27,6 +35,12 @@ const PROBLEM_KINDS: &str = "muster status --format '{{.Kind}}'";
 /// Boots a cluster whose first host is its only manager.
 fn boot(count: usize) -> MachineCluster {
     MachineCluster::make(Path::new(binary()), count, 1, Disk::Image)
+}
+
+/// Gives the project a volume at `/cache` that is left out of the copy.
+fn add_cache(cluster: &MachineCluster) {
+    let text = "services: {app: {volumes: ['cache:/cache']}}\nvolumes: {cache: {x-muster: {standby: false}}}\n";
+    fs::write(cluster.project().join("compose.override.yml"), text).expect("a file");
 }
 
 /// The stack `shop` with a ledger, and its client.
@@ -46,7 +60,7 @@ impl Project {
     }
 
     fn deployed(cluster: MachineCluster) -> Self {
-        let client = LedgerClient::start(&cluster.hosts);
+        let client = LedgerClient::start(&cluster.machines);
         Self { client, cluster }
     }
 
@@ -62,7 +76,16 @@ impl Project {
 
     #[track_caller]
     fn wait_copy(&mut self) -> usize {
-        self.client.wait_copy(&self.cluster, VOLUME)
+        let began = Instant::now();
+        let host = ledger::wait_copy(&self.cluster, VOLUME);
+        self.client.note_copy(began);
+        host
+    }
+
+    /// Checks the ledger through this host, and returns its loss since the last check.
+    #[track_caller]
+    fn check(&mut self, host: usize) -> Loss {
+        self.client.check(host).expect("the ledger is intact")
     }
 
     /// Cuts the power of the primary after it has acknowledged a row that no copy can have.
@@ -79,7 +102,7 @@ impl Project {
     fn continues_on(&mut self, host: usize, task: TaskStart) -> Loss {
         self.client.wait_successor(host, task);
         assert_eq!(self.cluster.host_of(VOLUME), host);
-        let loss = self.client.check(host);
+        let loss = self.check(host);
         self.cluster.note(&format!(
             "the ledger is intact on {}, and has lost {} rows of {:.1?}",
             self.cluster.name(host),
@@ -127,6 +150,9 @@ fn a_project_survives_the_loss_of_its_host_which_then_becomes_the_standby() {
     cluster.until_shown("muster image ls", "ledger-busybox");
     cluster.until("muster volume ls | grep 'shop_uploads.*host1, [0-9]*s behind'");
     cluster.until_shown("muster cluster check", "is back after about");
+    let metrics = "curl -fsS --unix-socket /run/muster/docker.sock http://localhost/metrics | grep ^muster_standby";
+    cluster.until_shown(metrics, r#"age_seconds{stack="shop",hostname="host2"}"#);
+    cluster.until_shown(metrics, r#"behind{stack="shop",hostname="host2"} 0"#);
 
     project.lose_with_writes(primary);
     let loss = project.fails_over_to(standby, task);
@@ -146,13 +172,17 @@ fn a_project_survives_the_loss_of_its_host_which_then_becomes_the_standby() {
     cluster.until("muster volume rm --former --node host2 shop_uploads");
     project.until_no_problem("missed-writes");
     assert_eq!(project.wait_copy(), primary);
-    assert_eq!(project.client.check(primary), Loss::default());
+    assert_eq!(project.check(primary), Loss::default());
 }
 
 #[muster_lab::test(full(embedded), release(docker), lease = 5, minutes = 10)]
 fn a_drain_a_move_and_a_shutdown_lose_nothing() {
     require!(machines::present());
     let mut project = Project::on_workers(3, AUTOMATIC);
+    add_cache(&project.cluster);
+    project
+        .cluster
+        .sh("muster up --quiet; muster exec shop_app touch /cache/warm");
 
     let (primary, standby, task) = project.protected();
     let update = format!("muster node update {}", project.cluster.name(primary));
@@ -173,6 +203,9 @@ fn a_drain_a_move_and_a_shutdown_lose_nothing() {
     assert_eq!(project.continues_on(standby, task), Loss::default());
     project.cluster.power_on(primary);
     assert_eq!(project.wait_copy(), primary);
+    project
+        .cluster
+        .sh("muster exec shop_app test -e /cache/warm");
     // A failover would have left a lost period.
     let format = "{{json .LostPeriod}}";
     let period = project.cluster.sh(&format!(

@@ -39,6 +39,9 @@ pub(in crate::run) fn wait(run: &Run) -> Result<()> {
     if let Some(postgres) = run.postgres.get() {
         postgres.converge(run)?;
     }
+    if let Some(standby) = run.standby.get() {
+        standby.converge(run)?;
+    }
     let now = run.recorder.now();
     run.recorder.record().converged.push(now);
     Ok(())
@@ -65,6 +68,9 @@ fn converged(run: &Run, desired: &DesiredState) -> Result<()> {
         problems.retain(|problem| {
             !(has_faults && AFTERMATH.iter().any(|kind| problem.starts_with(kind)))
         });
+        if has_faults && run.standby.get().is_some() {
+            problems.retain(|problem| !problem.starts_with("volume-missed-writes"));
+        }
         ensure!(
             problems.is_empty(),
             "all is well, and `muster status` lists: {}",

@@ -42,7 +42,8 @@ impl Prediction {
     }
 }
 
-fn effects(run: &Run, host: &Machine) -> Result<Vec<Value>> {
+/// Returns the effects that `muster cluster check` predicts for the loss of a host.
+pub(in crate::run) fn effects(run: &Run, host: &Machine) -> Result<Vec<Value>> {
     let lines = run.lab.machines[0].sh("muster cluster check --format json || test $? = 1")?;
     let mut losses = lines
         .lines()

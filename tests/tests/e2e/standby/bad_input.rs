@@ -3,12 +3,12 @@
 use std::{fs::File, io::Write, path::Path, time::Duration};
 
 use muster_lab::{
+    ledger::Loss,
     machine::{Disk, ProcessKind},
     require,
 };
 use muster_tests::{
-    binary,
-    ledger::{self, Loss},
+    binary, ledger,
     machines::{self, MachineCluster},
 };
 
@@ -135,7 +135,13 @@ fn a_copy_behind_a_slow_link_grows_too_old_for_an_automatic_failover() {
     assert!(tasks.is_empty(), "{tasks:?} has lost more than max_loss");
     project
         .cluster
-        .sh(&format!("muster volume promote --yes {VOLUME}"));
+        .sh("muster cluster update --access-host m.test");
+    let plan = project.cluster.until(&format!(
+        "{} {} PromoteCopy {VOLUME}",
+        ledger::file("press-button").display(),
+        project.cluster.hosts.address(0)
+    ));
+    assert!(plan.contains(" old"), "{plan}");
     project.continues_on(standby, task);
     let size = project
         .cluster

@@ -2,15 +2,14 @@
 
 use std::{fs, path::Path};
 
-use muster_lab::{machine::Disk, require};
+use muster_lab::{ledger::Loss, machine::Disk, require};
 use muster_tests::{
-    binary,
-    ledger::{self, Loss},
+    binary, ledger,
     machines::{self, MachineCluster},
     released::{self, ReleasedBinary},
 };
 
-use super::{AFTER, AUTOMATIC, PROBLEM_KINDS, Project, VOLUME, boot};
+use super::{AFTER, AUTOMATIC, PROBLEM_KINDS, Project, VOLUME, add_cache, boot};
 
 const MANUAL: &str = "{standby: {after: 10s, every: 1s, max_pause: 5s}}";
 /// It responds with the name of its container.
@@ -26,6 +25,7 @@ fn without_max_loss_a_copy_follows_each_release_and_waits_for_an_admin() {
     let cluster = boot(3);
     ledger::push_busybox(&cluster);
     ledger::write_project(&cluster, "files.yml", MANUAL);
+    add_cache(&cluster);
     cluster.sh("muster node update --availability pause host1
         muster cluster update --access-port 7443
         muster stack allow shop --port 8080
@@ -52,8 +52,12 @@ fn without_max_loss_a_copy_follows_each_release_and_waits_for_an_admin() {
     let (_, _, task) = project.protected();
 
     let cluster = &project.cluster;
+    cluster.sh("muster exec shop_app touch /cache/warm");
     let promote = format!("volume promote {VOLUME}");
-    cluster.rejected(&format!("muster {promote} --yes"), "is not down");
+    cluster.rejected(
+        &format!("muster {promote} --yes"),
+        "is up, and a promotion would lose",
+    );
     cluster.isolate(primary);
     cluster.until_shown("muster status", "no max_loss that allows a failover");
     // Nothing freezes a primary without max_loss.
@@ -67,13 +71,14 @@ fn without_max_loss_a_copy_follows_each_release_and_waits_for_an_admin() {
     assert_eq!(cluster.host_of(VOLUME), primary);
     let said = cluster.sh(&format!("muster {promote} 2>&1"));
     assert!(said.contains("s old"), "{said}");
+    assert!(said.contains("the copy lacks shop_cache"), "{said}");
     assert!(!project.continues_on(standby, task).rows.is_empty());
+    assert_eq!(project.cluster.sh("muster exec shop_app ls /cache"), "");
 }
 
 #[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
 fn two_upgraded_managers_get_a_copy_and_one_continues_after_the_loss_of_its_quorum() {
     require!(machines::present());
-    require!(require::command(&["curl", "--version"]));
     let release = require!(ReleasedBinary::of(released::V0_3));
     let cluster = MachineCluster::make(&release.path(), 2, 2, Disk::Image);
     ledger::push_busybox(&cluster);
@@ -127,5 +132,5 @@ fn two_upgraded_managers_get_a_copy_and_one_continues_after_the_loss_of_its_quor
         .cluster
         .until_shown(PROBLEM_KINDS, "volume-missed-writes");
     assert_eq!(project.wait_copy(), primary);
-    assert_eq!(project.client.check(standby), Loss::default());
+    assert_eq!(project.check(standby), Loss::default());
 }

@@ -4,8 +4,12 @@
 
 use std::env;
 
-use muster_lab::{machine::ProcessKind, require};
-use muster_tests::ledger::{self, Loss, TaskStart};
+use muster_lab::{
+    ledger::{Loss, TaskStart},
+    machine::ProcessKind,
+    require,
+};
+use muster_tests::ledger;
 
 use super::{AUTOMATIC, Project, VOLUME, boot};
 
@@ -165,6 +169,6 @@ fn three_databases_and_their_uploads_are_intact_after_a_cut_at_each_step() {
 
         project.repair(primary, primary_cut);
         assert_eq!(project.wait_copy(), primary);
-        assert_eq!(project.client.check(standby), Loss::default());
+        assert_eq!(project.check(standby), Loss::default());
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use muster_lab::{machine::ProcessKind, require};
-use muster_tests::{ledger::Loss, machines};
+use muster_lab::{ledger::Loss, machine::ProcessKind, require};
+use muster_tests::machines;
 
 use super::{AFTER, AUTOMATIC, Project, VOLUME};
 
@@ -44,7 +44,7 @@ fn a_primary_serves_while_the_leader_or_its_standby_responds() {
     project.cluster.power_on(MANAGER);
 
     assert_eq!(project.protected(), (primary, standby, task));
-    assert_eq!(project.client.check(primary), Loss::default());
+    assert_eq!(project.check(primary), Loss::default());
 
     project
         .cluster
@@ -55,7 +55,7 @@ fn a_primary_serves_while_the_leader_or_its_standby_responds() {
     let machine = &project.cluster.machines[primary];
     machine.start().expect("the daemon starts");
     assert_eq!(project.wait_copy(), primary);
-    assert_eq!(project.client.check(primary), Loss::default());
+    assert_eq!(project.check(primary), Loss::default());
 }
 
 #[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
