@@ -176,7 +176,7 @@ impl Standby {
         let loss = self.check(run, predicted.host)?.period;
         let name = &run.lab.machines[predicted.host].name;
         let message = format!(
-            "the ledger is back after {outage:.1?} and has lost {loss:.1?}; the prediction was {:?} and {:?}, on {name}",
+            "the ledger is back after {outage:.1?} and has lost {loss:.1?}; predicted: {:?} and {:?}, on {name}",
             predicted.outage, predicted.loss
         );
         run.recorder.print(&message);
