@@ -53,12 +53,13 @@ impl CauseField<Option<u64>> for Option<Timestamp> {
     }
 }
 
-impl CauseField<Option<v1::StandbyGap>> for StandbyGap {
+impl CauseField<Option<v1::StandbyGap>> for Box<StandbyGap> {
     fn to_wire(&self) -> Option<v1::StandbyGap> {
-        Some(self.into())
+        Some(v1::StandbyGap::from(&**self))
     }
     fn from_wire(name: &str, wire: Option<v1::StandbyGap>) -> Result<Self> {
-        field::required(name, wire)
+        let gap: StandbyGap = field::required(name, wire)?;
+        Ok(Box::new(gap))
     }
 }
 

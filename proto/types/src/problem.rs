@@ -259,19 +259,19 @@ pub enum ProblemCause {
     },
     /// The stack wants a standby copy, and no node can keep one.
     StandbyMissing {
-        standby: StandbyGap,
+        standby: Box<StandbyGap>,
     },
     /// The copy is too old, or gets no rounds.
     StandbyBehind {
-        standby: StandbyGap,
+        standby: Box<StandbyGap>,
     },
     /// The primary is lost, and the copy takes its place after a wait.
     FailoverPending {
-        standby: StandbyGap,
+        standby: Box<StandbyGap>,
     },
     /// The copy does not take the place of the primary, or would not if that were lost.
     FailoverBlocked {
-        standby: StandbyGap,
+        standby: Box<StandbyGap>,
     },
     /// The node has failed to keep the data that the service's only task has in a volume without a name. `detail` names
     /// the directories and the error.

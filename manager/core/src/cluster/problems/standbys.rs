@@ -70,7 +70,9 @@ fn of_lost_primary(view: ClusterView<'_>, row: &Standby) -> Option<ProblemCause>
         Failover::Blocked(_) if awaits_report(view, row) => return None,
         Failover::Blocked(obstacle) => {
             let standby = gap(view, row, failover_obstacle(view, row, obstacle));
-            return Some(ProblemCause::FailoverBlocked { standby });
+            return Some(ProblemCause::FailoverBlocked {
+                standby: Box::new(standby),
+            });
         }
         Failover::After(remaining) => remaining,
         Failover::Underway => {
@@ -86,7 +88,9 @@ fn of_lost_primary(view: ClusterView<'_>, row: &Standby) -> Option<ProblemCause>
         StandbyObstacle::Waiting(remaining)
     };
     let standby = gap(view, row, obstacle);
-    Some(ProblemCause::FailoverPending { standby })
+    Some(ProblemCause::FailoverPending {
+        standby: Box::new(standby),
+    })
 }
 
 fn of_running_primary(view: ClusterView<'_>, group: &StandbyGroup) -> Option<ProblemCause> {
@@ -98,14 +102,20 @@ fn of_running_primary(view: ClusterView<'_>, group: &StandbyGroup) -> Option<Pro
     }
     let Some(row) = group.standby(state) else {
         let standby = gap_of_group(view, group, lacking_node(view, group)?);
-        return Some(ProblemCause::StandbyMissing { standby });
+        return Some(ProblemCause::StandbyMissing {
+            standby: Box::new(standby),
+        });
     };
     if view.liveness.of(row.node) == NodeState::Down {
         let standby = gap(view, row, StandbyObstacle::NodeDown);
-        return Some(ProblemCause::StandbyBehind { standby });
+        return Some(ProblemCause::StandbyBehind {
+            standby: Box::new(standby),
+        });
     }
     if let Some(standby) = lag(view, row) {
-        return Some(ProblemCause::StandbyBehind { standby });
+        return Some(ProblemCause::StandbyBehind {
+            standby: Box::new(standby),
+        });
     }
     // The copy is current, but the tasks could not start on it.
     let obstacle = match failure(view, row) {
@@ -113,7 +123,9 @@ fn of_running_primary(view: ClusterView<'_>, group: &StandbyGroup) -> Option<Pro
         Some(_) | None => lacking_node(view, group)?,
     };
     let standby = gap(view, row, obstacle);
-    Some(ProblemCause::FailoverBlocked { standby })
+    Some(ProblemCause::FailoverBlocked {
+        standby: Box::new(standby),
+    })
 }
 
 /// Returns why no node qualifies for the group's standby. Nodes that may qualify in a moment leave that open.

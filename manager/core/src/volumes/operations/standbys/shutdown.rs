@@ -30,7 +30,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_mins(1);
 
 /// What a standby needs next when its primary shuts down.
 enum Handover {
-    Move(OperationSpec),
+    Move(Box<OperationSpec>),
     /// This backup or verification is in the way. The shutdown would interrupt it in any case.
     Cancel(OperationId),
 }
@@ -42,7 +42,7 @@ pub(super) fn next(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<Command
         let command = match handover(view, row) {
             Some(Handover::Move(spec)) => OperationCommand::Begin(OperationSpec {
                 id: OperationId::from_bits(ids.task_id().bits()),
-                ..spec
+                ..*spec
             }),
             Some(Handover::Cancel(id)) => OperationCommand::Fail {
                 id,
@@ -127,5 +127,5 @@ fn handover(view: ClusterView<'_>, row: &Standby) -> Option<Handover> {
         bytes_per_second: 0,
     };
     moves::check_beginning(state, &spec).ok()?;
-    Some(Handover::Move(spec))
+    Some(Handover::Move(Box::new(spec)))
 }
