@@ -53,8 +53,6 @@ use tonic::{
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bits(1);
 pub(crate) const NODE: NodeId = NodeId::from_bits(2);
-/// Metadata with the id of another node that calls the dispatcher.
-pub(crate) const CALLER: &str = "test-caller";
 /// Outlasts a test, because the agents of these tests send no heartbeats by themselves.
 pub(crate) const LEASE: Duration = Duration::from_secs(60);
 /// Initial digests of `app:1` and `app:2`.
@@ -205,7 +203,7 @@ impl Bench {
         Self::start_with(myself, log_format).await
     }
 
-    /// Every caller of the dispatcher counts as this node.
+    /// A caller of the dispatcher counts as this node, unless it sends [`CALLER`].
     pub(crate) async fn start_as(peer: PeerIdentity) -> Self {
         Self::start_with(peer, LOG_FORMAT).await
     }
@@ -444,7 +442,7 @@ impl Bench {
     }
 }
 
-/// Metadata with the caller of the membership service, which a certificate would name otherwise.
+/// Metadata with the caller of the membership service or the dispatcher, which a certificate would name otherwise.
 pub(crate) const CALLER: &str = "test-caller";
 /// Metadata with the root of that certificate.
 pub(crate) const CALLERS_ROOT: &str = "test-callers-root";
