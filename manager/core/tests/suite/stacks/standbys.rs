@@ -216,6 +216,7 @@ fn a_host_that_shuts_down_waits_until_its_tasks_run_on_the_copy() {
         assert!(ticks < 40, "the host keeps waiting");
     }
     cluster.assert_home(standby.node);
+    cluster.tick();
     assert_eq!(cluster.imports["data"], standby.id.upload());
 }
 
