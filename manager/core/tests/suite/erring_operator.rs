@@ -55,6 +55,7 @@ enum Rules {
     NoNodeIsAwaited,
     PruneUnconfirmed,
     PrimaryNeverFreezes,
+    FormerPrimaryThaws,
     /// The age of a standby copy counts from the last lease, and not from the last round.
     CopiesSeemCurrent,
 }

@@ -130,7 +130,8 @@ fn a_host_that_is_cut_off_is_replaced_once_and_keeps_its_newer_writes() {
 #[test]
 fn the_operator_finds_each_rule_of_standbys_that_is_left_out() {
     for (rules, expected) in [
-        (Rules::PrimaryNeverFreezes, "while its successor runs"),
+        (Rules::PrimaryNeverFreezes, "outside of its period"),
+        (Rules::FormerPrimaryThaws, "while its successor runs"),
         (Rules::CopiesSeemCurrent, "loses"),
     ] {
         let settings = ProptestConfig {

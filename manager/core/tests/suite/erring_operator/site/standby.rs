@@ -162,6 +162,7 @@ impl Site {
                 }
                 LeaseVerdict::Withheld => true,
                 LeaseVerdict::Released => false,
+                LeaseVerdict::Obsolete if self.rules == Rules::FormerPrimaryThaws => false,
                 LeaseVerdict::Obsolete => {
                     let mut containers = self.containers.iter();
                     containers.any(|((_, name), own)| own == node && lease.volumes.contains(name))
