@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_lab::{ledger::Loss, machine::ProcessKind, require};
 use muster_tests::machines;
 
-use super::{AFTER, AUTOMATIC, Project, VOLUME};
+use super::{AFTER, AUTOMATIC, PROBLEM_KINDS, Project, VOLUME};
 
 const MANAGER: usize = 0;
 /// Time in which a lease that nobody renews has expired, and the managers could have promoted the copy.
@@ -79,7 +79,15 @@ fn a_state_from_before_a_promotion_does_not_thaw_the_old_primary() {
     let tasks = project.client.tasks_during(primary, BEYOND_AFTER);
     assert!(tasks.is_empty(), "{tasks:?} serves outdated data");
 
+    // Each of the two hosts has writes that the other lacks, and the restored state cannot know which of them count.
     cluster.power_on(standby);
+    cluster.until_shown(PROBLEM_KINDS, "volume-conflict");
+    let name = cluster.name(standby);
+    for volume in [VOLUME, "shop_uploads"] {
+        let tasks = project.client.tasks_during(primary, Duration::from_secs(5));
+        assert!(tasks.is_empty(), "{tasks:?} serves outdated data");
+        cluster.sh(&format!("muster volume adopt {volume} --node {name}"));
+    }
     assert_eq!(project.continues_on(standby, task), Loss::default());
     assert_eq!(project.wait_copy(), primary);
 }
