@@ -438,10 +438,10 @@ impl RoundSender {
     }
 
     fn report_failure(&self, failure: StandbyFailure) {
-        let stack = self.order().stack;
+        let StandbyOrder { stack, peer, .. } = self.order();
         self.status.send_modify(|status| {
             if status.report.failure.as_ref() != Some(&failure) {
-                let (reason, _) = failure.describe("primary", "standby");
+                let (reason, _) = failure.describe(&self.host.node.to_string(), &peer.to_string());
                 tracing::warn!(stack, reason, "a standby round has failed; trying again");
             }
             status.report.failure = Some(failure);
