@@ -35,14 +35,17 @@ pub fn of_node(state: &State, node: NodeId) -> Option<StandbyOrders> {
         ..StandbyOrders::default()
     };
     for standby in state.standbys().iter() {
-        if standby.primary == node {
+        // A restored state may lack the promotion of this very copy. The former primary must then neither send its
+        // outdated data, nor get a lease that would thaw it.
+        let is_doubtful =
+            || current_volumes(state, standby).any(|volume| is_in_doubt(state, volume));
+        if standby.primary == node && !is_doubtful() {
             let order = order(state, standby, standby.node, Vec::new());
             orders.sends.push(order);
         } else if standby.node == node {
             let tasks = sample_tasks(state, cluster, standby);
             let mut order = order(state, standby, standby.primary, tasks);
-            // A restored state may lack the promotion of this very copy. A lease would then thaw the former primary.
-            if current_volumes(state, standby).any(|volume| is_in_doubt(state, volume)) {
+            if is_doubtful() {
                 order.fence = None;
             }
             orders.receives.push(order);
