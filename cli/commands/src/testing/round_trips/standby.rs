@@ -173,7 +173,7 @@ fn scripts_get_the_age_and_the_loss() {
     let volumes = on_lost_host(copy_of_lost_host(Some(40_000)));
     let ran = run(with_listings(vec![volumes]), "volume inspect cache db");
     let objects: Value = serde_json::from_str(&ran.stdout).expect("JSON");
-    assert_eq!(objects[0].get("Standby"), Some(&Value::Null));
+    assert_eq!(objects[0].get("Standby"), None);
     let expected = json!({
         "ID": "s1",
         "Node": "host2",
@@ -182,7 +182,6 @@ fn scripts_get_the_age_and_the_loss() {
         "AgeMs": 32_000,
         "MaxLossMs": 120_000,
         "Behind": false,
-        "Error": null,
         "CanPromote": true,
         "Promoting": false,
         "LossMinMs": 12_000,
