@@ -149,6 +149,7 @@ pub(crate) fn receive(job: &v1::VolumeJob, control: &Control, socket: &File) -> 
     let mut input = BufReader::with_capacity(BUFFER_BYTES, socket);
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, socket);
     let Err(error) = receiver::run(job, control, &mut storage, &mut input, &mut output);
+    let error = storage.explain(error);
     if matches!(CopyError::inside(&error), Some(CopyError::Damaged(_))) {
         // If this fails, the next process finds the damage again.
         let _ = storage.give_up();

@@ -194,6 +194,17 @@ impl CopyStorage {
         Ok(())
     }
 
+    /// Replaces the error for an absent file if the whole copy of a volume is absent, as on a disk that was unmounted.
+    pub(super) fn explain(&self, error: io::Error) -> io::Error {
+        if error.kind() == ErrorKind::NotFound
+            && let Ok(Some(header)) = self.last_header()
+            && let Err(absence) = self.check_presence(header.seed)
+        {
+            return absence;
+        }
+        error
+    }
+
     /// Finishes what a crash has interrupted. Returns the last committed round, to which the copy is then equal.
     pub(super) fn recover(&mut self) -> io::Result<Option<CommittedRound>> {
         let Some(header) = self.last_header()? else {

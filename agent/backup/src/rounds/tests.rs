@@ -732,6 +732,23 @@ fn a_copy_survives_while_one_of_its_disks_is_absent() {
 }
 
 #[test]
+fn a_disk_that_goes_away_between_two_rounds_is_reported_as_missing() {
+    let hosts = Hosts::new();
+    first_state(&hosts);
+    let mut connection = hosts.connect();
+    connection.round(1).unwrap();
+    // The responses show that the round is applied.
+    connection.sender.compare(&(0..DAY_SECONDS)).unwrap();
+    fs::rename(hosts.path("db-copy"), hosts.path("away")).unwrap();
+    hosts.write("db/table", 0, &[40]);
+    connection.request(Step::Finish, 2).unwrap_err();
+    let error = connection.close().error;
+    assert!(is_missing(
+        &CopyStorage::lock(&hosts.job).unwrap().explain(error)
+    ));
+}
+
+#[test]
 fn a_damaged_copy_is_given_up_and_made_anew() {
     let hosts = Hosts::new();
     first_state(&hosts);
