@@ -26,6 +26,10 @@ use crate::{executor::ContainerId, session::reports::SlotKey, store::Progress, w
 /// a pull.
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The error of a task that the fence has frozen.
+const FROZEN: &str = "frozen, because neither the managers nor the standby's node confirm that its volumes have not \
+                      been promoted; it continues as soon as one of them does";
+
 #[derive(Debug)]
 pub(super) struct StatusReporter {
     context: Arc<Context>,
@@ -36,6 +40,8 @@ pub(super) struct StatusReporter {
     unkept_volumes: Option<String>,
     /// Warnings about the files of the project in its volumes.
     pub(super) delivery_warnings: Vec<String>,
+    /// The [fence](crate::fence) keeps the task frozen. This is added to each report, and is never stored.
+    pub(super) is_frozen: bool,
     /// Time of the last report in which only the message changed.
     chatted: Mutex<Option<Instant>>,
 }
@@ -58,6 +64,7 @@ impl StatusReporter {
             image_health,
             unkept_volumes: None,
             delivery_warnings: Vec::new(),
+            is_frozen: false,
             chatted: Mutex::new(None),
         };
         reporter.report(reporter.status.clone());
@@ -74,7 +81,16 @@ impl StatusReporter {
         }
     }
 
-    fn report(&self, status: TaskStatus) {
+    pub(super) fn set_frozen(&mut self, is_frozen: bool) {
+        self.is_frozen = is_frozen;
+        self.report(self.status.clone());
+    }
+
+    fn report(&self, mut status: TaskStatus) {
+        if self.is_frozen && !status.state.is_final() {
+            status.error = Some(FROZEN.to_owned());
+            status.checks.is_unready = status.state == TaskState::Running;
+        }
         let report = TaskReport {
             task_id: self.assignment.task_id,
             fence: self.assignment.fence,

@@ -1,4 +1,4 @@
-//! The part that the [fence](crate::fence) of a standby copy has in a task's start and in its status.
+//! The part that the [fence](crate::fence) of a standby copy has in a task's start.
 
 use std::time::Duration;
 
@@ -6,10 +6,6 @@ use crate::{executor::ContainerId, fence::StartPermission, task::actor::Actor};
 
 /// Interval between two checks of a task that waits for its lease.
 const INTERVAL: Duration = Duration::from_millis(50);
-
-/// The error in the status of a frozen task.
-pub(super) const FROZEN: &str = "frozen, because neither the managers nor the standby's node confirm that its volumes \
-                                 have not been promoted; it continues as soon as one of them does";
 
 impl Actor {
     /// Waits until the fence lets the task start. Returns false if a stop is requested instead.

@@ -122,8 +122,8 @@ impl Actor {
         let mut owner_exit = std::pin::pin!(super::sidecar::owner_exit(&*executor, &container));
         let fence = self.context.fence.clone();
         let task = self.task();
-        let mut is_frozen = false;
         loop {
+            let is_frozen = self.reporter.is_frozen;
             let event = tokio::select! {
                 biased;
                 () = stop.given() => ContainerEvent::StopOrdered,
@@ -135,12 +135,7 @@ impl Actor {
             };
             match event {
                 ContainerEvent::StopOrdered => return,
-                ContainerEvent::FenceChanged => {
-                    is_frozen = !is_frozen;
-                    if !is_frozen {
-                        self.reporter.recovered();
-                    }
-                }
+                ContainerEvent::FenceChanged => self.reporter.set_frozen(!is_frozen),
                 ContainerEvent::NetworkLost => {
                     self.has_lost_network = true;
                     self.leave();
@@ -175,9 +170,6 @@ impl Actor {
             }
             if self.phase == Phase::Leaving {
                 return;
-            }
-            if is_frozen {
-                self.reporter.hindered(super::fence::FROZEN.to_owned());
             }
         }
     }

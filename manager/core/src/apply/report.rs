@@ -103,6 +103,8 @@ fn merge(task: &Task, reported: &TaskStatus, now: Timestamp) -> Result<TaskStatu
     let claims = reported.checks.primary_since.is_some()
         && checks.primary.is_some()
         && reported.state >= TaskState::Running;
+    // A task without a readiness check is unready while the fence of its standby keeps it frozen.
+    let may_be_unready = checks.ready.is_some() || reported.error.is_some();
     let became_running = reported.state == TaskState::Running || reported.running_at.is_some();
     Ok(TaskStatus {
         state: reported.state,
@@ -125,7 +127,7 @@ fn merge(task: &Task, reported: &TaskStatus, now: Timestamp) -> Result<TaskStatu
             .map(|evidence| Box::new(clamped_evidence(evidence))),
         removed: stored.removed || (reported.removed && reported.state.is_final()),
         checks: CheckResults {
-            is_unready: reported.checks.is_unready && checks.ready.is_some(),
+            is_unready: reported.checks.is_unready && may_be_unready,
             is_superseded: claims && stored.checks.is_superseded,
             primary_since: claims.then(|| stored.checks.primary_since.unwrap_or(now)),
         },
