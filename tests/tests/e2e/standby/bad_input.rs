@@ -118,11 +118,12 @@ fn a_copy_behind_a_slow_link_grows_too_old_for_an_automatic_failover() {
         .cluster
         .sh(&format!("{WRITE} of=/db/large count=160"));
     project.cluster.until_shown("muster volume ls", "too old");
-    for command in ["muster status", "muster cluster check"] {
-        project
-            .cluster
-            .until_shown(command, "not copied fast enough");
-    }
+    project
+        .cluster
+        .until_shown("muster status", "not copied fast enough");
+    project
+        .cluster
+        .until_shown("muster cluster check", "which is more than max_loss");
     project.keeps_serving(primary, task, Duration::from_secs(5));
 
     project.cluster.power_off(primary);

@@ -119,7 +119,7 @@ fn two_upgraded_managers_get_a_copy_and_one_continues_after_the_loss_of_its_quor
     project.lose_with_writes(primary);
     project.cluster.until(&format!("! {visit}"));
     // These are the steps of docs/runbook/two-hosts.md.
-    project.cluster.until("muster recover");
+    project.cluster.until("muster recover --yes");
     project.cluster.until(&format!(
         "muster volume promote --yes --host-is-off {VOLUME}"
     ));
