@@ -294,10 +294,10 @@ impl<'a> Bench<'a> {
         let mut losses = Vec::new();
         let mut outages = Vec::new();
         self.start_transactions("-R 100 -T 10");
+        self.wait_copy()?;
         for number in 1..=self.options.cuts {
-            self.wait_copy()?;
-            // The cuts fall anywhere between two rounds.
-            thread::sleep(Duration::from_millis(rand::random_range(0..40_000)));
+            // With the default settings, a round begins at most 20 s after the one before.
+            thread::sleep(Duration::from_millis(rand::random_range(0..25_000)));
             let primary = self.cluster.host_of(VOLUME);
             let cut = UNIX_EPOCH.elapsed()?.as_secs_f64();
             self.cluster.power_off(primary);

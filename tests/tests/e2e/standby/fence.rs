@@ -78,6 +78,7 @@ fn a_state_from_before_a_promotion_does_not_thaw_the_old_primary() {
     cluster.until_node(primary, "Ready");
     let tasks = project.client.tasks_during(primary, BEYOND_AFTER);
     assert!(tasks.is_empty(), "{tasks:?} serves outdated data");
+    cluster.until_shown("muster service ls", "0/1");
 
     // Each of the two hosts has writes that the other lacks, and the restored state cannot know which of them count.
     cluster.power_on(standby);
