@@ -7,6 +7,7 @@
 mod workers;
 
 use std::{
+    ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -62,8 +63,35 @@ const TICKS_PER_HEARTBEAT: u64 = 5;
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time from the end of the faults until the database serves and has a copy.
 const HEAL_MAX: Duration = Duration::from_secs(60);
-/// Number of series of faults in a run.
-const EPISODES: u32 = 4;
+/// Time that suffices for a failover.
+const FAILOVER_MAX: Duration = Duration::from_secs(16);
+/// With this delay between two faults, a primary still has one lease when the other is long over. A copy without rounds
+/// is then too old only if the writes until the freeze count.
+const CRITICAL_DELAY_MS: Range<u64> = 8_500..10_000;
+/// One seed in this many runs each series without variations, so no other fault hides a mistake.
+const PLAIN_SEED_INTERVAL: u64 = 4;
+
+/// Faults of which each run has one series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Series {
+    PowerCut,
+    /// The primary loses the managers, and later its standby.
+    ManagersFirst,
+    /// The primary loses its standby, and later the managers.
+    NodesFirst,
+    /// The rounds fail, and later the primary is cut off.
+    OldCopy,
+    /// Only the managers lose the primary, and a user promotes at once.
+    ImpatientUser,
+}
+
+const SERIES: [Series; 5] = [
+    Series::PowerCut,
+    Series::ManagersFirst,
+    Series::NodesFirst,
+    Series::OldCopy,
+    Series::ImpatientUser,
+];
 
 /// A defect that the nodes can be given, to show that the invariants find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -78,6 +106,7 @@ struct Run {
     cluster: Cluster,
     workers: Arc<Mutex<Workers>>,
     chance: SeededRng,
+    is_plain: bool,
     ticks: u64,
     /// The distance by which the clocks of all managers have been set forward.
     skew_ms: i64,
@@ -102,12 +131,13 @@ pub async fn run(seed: u64, print: Verbosity, bug: Option<StandbyBug>) -> Result
         cluster,
         workers: Arc::new(Mutex::new(Workers::new(invariants.clone(), bug))),
         chance: SeededRng::new(seed, "standby"),
+        is_plain: seed % PLAIN_SEED_INTERVAL == 1,
         ticks: 0,
         skew_ms: 0,
     };
     let mut standby = run.heal().await?;
-    for _ in 0..EPISODES {
-        run.live_through_faults(&standby).await;
+    for series in SERIES {
+        run.live_through(series, &standby).await;
         let healed = run.heal().await;
         if let Some(broken) = invariants.broken().into_iter().next() {
             return Err(broken);
@@ -115,9 +145,7 @@ pub async fn run(seed: u64, print: Verbosity, bug: Option<StandbyBug>) -> Result
         standby = healed?;
     }
     let promotions = run.workers.locked().history.promotions;
-    Ok(format!(
-        "promotions in {EPISODES} series of faults: {promotions}"
-    ))
+    Ok(format!("promotions after the faults: {promotions}"))
 }
 
 fn create_database() -> Command {
@@ -143,49 +171,64 @@ fn create_database() -> Command {
 }
 
 impl Run {
-    /// Begins a few faults one after the other, and lets them last. In some series a user promotes as soon as possible.
-    async fn live_through_faults(&mut self, standby: &Standby) {
-        let is_user_impatient = self.chance.permille(350);
-        let mut faults = match self.chance.below(6) {
-            0 => vec![(standby.primary, WorkerFault::PowerOff)],
-            1 => vec![
-                (standby.primary, WorkerFault::CutFromManagers),
-                (standby.primary, WorkerFault::CutFromNodes),
-            ],
-            2 => vec![
-                (standby.primary, WorkerFault::CutFromNodes),
-                (standby.primary, WorkerFault::CutFromManagers),
-            ],
-            3 => vec![(standby.primary, WorkerFault::CutFromManagers)],
-            _ => vec![
-                (standby.node, WorkerFault::RoundsFail),
-                (standby.primary, WorkerFault::CutFromManagers),
-                (standby.primary, WorkerFault::CutFromNodes),
-            ],
+    /// Begins the faults of a series, and lets them last.
+    async fn live_through(&mut self, series: Series, standby: &Standby) {
+        use WorkerFault::{CutFromManagers, CutFromNodes, PowerOff, RoundsFail};
+        let primary = standby.primary;
+        let (first, later) = match series {
+            Series::PowerCut => ((primary, PowerOff), vec![]),
+            Series::ManagersFirst => ((primary, CutFromManagers), vec![CutFromNodes]),
+            Series::NodesFirst => ((primary, CutFromNodes), vec![CutFromManagers]),
+            Series::OldCopy => (
+                (standby.node, RoundsFail),
+                vec![CutFromManagers, CutFromNodes],
+            ),
+            Series::ImpatientUser => ((primary, CutFromManagers), vec![]),
         };
-        if self.chance.permille(150) {
-            let fault = self
-                .chance
-                .pick(&[WorkerFault::PowerOff, WorkerFault::CutFromManagers]);
-            faults.extend(fault.map(|fault| (standby.node, *fault)));
+        let is_user_impatient = series == Series::ImpatientUser || self.happens(300);
+        let delay = if self.happens(700) {
+            self.chance.millis(0..12_000)
+        } else {
+            self.chance.millis(CRITICAL_DELAY_MS)
+        };
+        self.inject(first.0, first.1);
+        self.pass(delay, is_user_impatient).await;
+        for fault in later {
+            self.inject(primary, fault);
         }
-        for (node, fault) in faults {
-            let trace = &self.cluster.world.trace;
-            trace.event(format_args!("fault: {fault:?} on node {node}"));
-            self.workers.locked().inject(node, fault);
-            let delay = if self.chance.permille(300) {
-                Duration::ZERO
+        self.pass(self.chance.millis(0..12_000), is_user_impatient)
+            .await;
+        if self.happens(150) {
+            let fault = if self.happens(500) {
+                PowerOff
             } else {
-                self.chance.millis(0..12_000)
+                CutFromManagers
             };
-            self.pass(delay, is_user_impatient).await;
+            self.inject(standby.node, fault);
         }
-        self.disturb_managers();
+        if self.happens(700) {
+            self.disturb_managers();
+        }
         self.pass(self.chance.millis(0..5_000), is_user_impatient)
             .await;
         self.cluster.clear_faults();
-        self.pass(self.chance.millis(0..20_000), is_user_impatient)
-            .await;
+        let rest = if self.happens(500) {
+            self.chance.millis(0..16_000)
+        } else {
+            FAILOVER_MAX
+        };
+        self.pass(rest, is_user_impatient).await;
+    }
+
+    /// Decides on a variation of a series, with a probability of `share` in a thousand.
+    fn happens(&self, share: u64) -> bool {
+        !self.is_plain && self.chance.permille(share)
+    }
+
+    fn inject(&self, node: NodeId, fault: WorkerFault) {
+        let trace = &self.cluster.world.trace;
+        trace.event(format_args!("fault: {fault:?} on node {node}"));
+        self.workers.locked().inject(node, fault);
     }
 
     fn disturb_managers(&mut self) {
@@ -194,18 +237,17 @@ impl Run {
                 .is_some_and(|handle| handle.replica().leading().is_some())
         });
         let leader = leader.unwrap_or(0);
-        match self.chance.below(10) {
+        match self.chance.below(6) {
             0 => self.cluster.inject(Fault::Kill(leader)),
             1 => self.cluster.inject(Fault::Pause(leader)),
             2 => self.cluster.inject(Fault::Split(1 << leader)),
             3 => self.cluster.inject(Fault::KillAll),
-            4 | 5 => {
+            _ => {
                 self.skew_ms += 30_000;
                 for host in 0..self.cluster.hosts.len() {
                     self.cluster.inject(Fault::Skew(host, self.skew_ms));
                 }
             }
-            _ => {}
         }
     }
 
