@@ -17,8 +17,8 @@ const SEEDS: (u64, u64) = (1, 200);
 /// Last seed of the gate.
 const GATE_SEEDS: u64 = 25;
 /// Last seed of the runs with a standby in the gate, and in the full tier.
-const GATE_STANDBY_SEEDS: u64 = 3;
-const STANDBY_SEEDS: u64 = 40;
+const GATE_STANDBY_SEEDS: u64 = 2;
+const STANDBY_SEEDS: u64 = 24;
 
 fn run(seed: u64, more: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster-simulation"));

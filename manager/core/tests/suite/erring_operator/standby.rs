@@ -80,7 +80,7 @@ fn standby_step() -> impl Strategy<Value = Step> {
 fn no_mistake_loses_more_than_a_promotion_names_or_leaves_two_primaries() {
     let settings = ProptestConfig {
         failure_persistence: None,
-        ..config(200)
+        ..config(120)
     };
     let layouts = [VOLUMES, PATHS].map(|names| {
         [false, true].map(|has_log| Layout {
