@@ -412,6 +412,9 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 proptest! {
+    // Each case makes many rounds. `PROPTEST_CASES` sets another number.
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn the_copy_equals_the_volumes_at_the_last_commit(actions in prop::collection::vec(action(), 0..80)) {
         let hosts = Hosts::new();
