@@ -311,8 +311,7 @@ fn of_failed_pins(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
 fn of_missed_writes(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let problems = facts.missed_writes.iter().filter_map(|(node, name)| {
         let volume = state.volumes().get(name)?;
-        let lost = state.standbys().lost_period(name);
-        let lost = lost.filter(|lost| lost.node == *node);
+        let lost = state.standbys().lost_period_on(name, *node);
         let cause = ProblemCause::VolumeMissedWrites {
             node: facts.node_name(*node),
             lost_from: lost.map(|lost| lost.from),

@@ -10,11 +10,14 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+/// Maximum number of lost periods of one volume. Each belongs to another former primary.
+const LOST_PERIODS_MAX: usize = 8;
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Standbys {
     rows: BTreeMap<StandbyId, Standby>,
-    /// The result of each volume's latest promotion, by the name of the volume.
-    lost_periods: BTreeMap<String, LostPeriod>,
+    /// The latest lost period of each former primary, oldest first, by the name of the volume.
+    lost_periods: BTreeMap<String, Vec<LostPeriod>>,
 }
 
 impl Standbys {
@@ -47,9 +50,17 @@ impl Standbys {
         self.rows.is_empty()
     }
 
+    /// Returns what the volume's latest promotion has lost.
     #[must_use]
     pub fn lost_period(&self, name: &str) -> Option<&LostPeriod> {
-        self.lost_periods.get(name)
+        self.lost_periods.get(name)?.last()
+    }
+
+    /// Returns the period whose writes have stayed on this former primary of the volume.
+    #[must_use]
+    pub fn lost_period_on(&self, name: &str, node: NodeId) -> Option<&LostPeriod> {
+        let mut periods = self.lost_periods.get(name)?.iter();
+        periods.find(|lost| lost.node == node)
     }
 
     pub(crate) fn is_default(&self) -> bool {
@@ -65,7 +76,12 @@ impl Standbys {
     }
 
     pub(crate) fn note_loss(&mut self, name: &str, lost: LostPeriod) {
-        self.lost_periods.insert(name.to_owned(), lost);
+        let periods = self.lost_periods.entry(name.to_owned()).or_default();
+        periods.retain(|earlier| earlier.node != lost.node);
+        if periods.len() >= LOST_PERIODS_MAX {
+            periods.remove(0);
+        }
+        periods.push(lost);
     }
 
     pub(crate) fn forget_loss(&mut self, name: &str) {

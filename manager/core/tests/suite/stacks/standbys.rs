@@ -265,6 +265,23 @@ fn a_project_fails_over_after_its_fence_and_gets_a_new_standby() {
 }
 
 #[test]
+fn each_former_primary_keeps_its_lost_period() {
+    let (mut cluster, first) = shop(AUTOMATIC);
+    cluster.cut_power(first.primary);
+    cluster.run(30);
+    let lost = cluster.world.state.standbys().lost_period("data").copied();
+    assert_eq!(lost.map(|lost| lost.node), Some(first.primary));
+
+    cluster.cut_power(first.node);
+    cluster.run(30);
+    cluster.assert_home(third_node(&first));
+    let rows = cluster.world.state.standbys();
+    assert_eq!(rows.lost_period_on("data", first.primary), lost.as_ref());
+    let latest = rows.lost_period("data");
+    assert_eq!(latest.map(|lost| lost.node), Some(first.node));
+}
+
+#[test]
 fn a_cut_that_heals_before_the_promotion_restarts_nothing() {
     for seconds in [10, 25] {
         let (mut cluster, standby) = shop(AUTOMATIC);
