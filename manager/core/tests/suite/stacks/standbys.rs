@@ -384,6 +384,30 @@ fn without_max_loss_a_user_has_to_confirm_that_the_host_is_off() {
 }
 
 #[test]
+fn a_primary_that_has_lost_its_data_keeps_its_copy_for_a_promotion() {
+    let (mut cluster, standby) = shop(MANUAL);
+    cluster.do_rounds_fail = true;
+    for (name, is_replacement_rejected) in [("data", false), ("uploads", true)] {
+        cluster.commit(Command::Volumes(VolumeCommand::Report {
+            node: standby.primary,
+            changes: vec![(name.to_owned(), None)],
+        }));
+        let rejected = promote(&mut cluster, true);
+        assert!(matches!(
+            rejected,
+            Err(PromotionError::PrimaryLacksData { .. })
+        ));
+        let restore = standbys::check_replacement(view(&cluster.world), "data");
+        assert_eq!(restore.is_err(), is_replacement_rejected, "{name}");
+    }
+    cluster.cut_power(standby.primary);
+    cluster.run(5);
+    promote(&mut cluster, true).expect("accepted");
+    cluster.run(5);
+    cluster.assert_home(standby.node);
+}
+
+#[test]
 fn a_drain_that_keeps_volumes_prevents_a_failover() {
     let (mut cluster, standby) = shop(AUTOMATIC);
     cluster.drain(standby.primary, true);

@@ -91,6 +91,15 @@ pub enum PromotionError {
         stack: String,
         node: String,
     },
+    #[error(
+        "node {primary} has lost the data of volume {name}, and node {node} has a standby copy; to continue on that, \
+         switch off host {primary}, and then run `muster volume promote {name}`"
+    )]
+    PrimaryLacksData {
+        name: String,
+        primary: String,
+        node: String,
+    },
     #[error("the managers have yet to learn the state of node {0}; try again in a few seconds")]
     Unknown(String),
     #[error("node {0} has the standby copy, and is down; start that host, and try again")]
@@ -355,6 +364,9 @@ pub fn promote(
         if view.liveness.of(row.primary) == NodeState::Unknown {
             return Err(PromotionError::Unknown(primary));
         }
+        if let Some(error) = primary_lacks_data(view, row) {
+            return Err(error);
+        }
         let stack = row.stack.clone();
         return Err(PromotionError::PrimaryIsUp {
             primary,
@@ -393,17 +405,36 @@ pub fn promote(
     Ok(StandbyCommand::BeginPromotion { id: row.id, cause }.into())
 }
 
-/// Rejects the restore, reset or import of a volume whose primary is lost, while its standby has a copy to continue
-/// on. That copy would go without a trace. After a promotion, the same command keeps it as former data.
+/// Returns the error for a primary that is up and has lost the data of a volume, while the standby has a copy.
+fn primary_lacks_data(view: ClusterView<'_>, row: &Standby) -> Option<PromotionError> {
+    let state = view.state;
+    copy(view, row).filter(|_| !is_lost(view, row))?;
+    let mut volumes = standbys::current_volumes(state, row);
+    let missing = volumes.find(|volume| state.volumes().is_missing(volume))?;
+    Some(PromotionError::PrimaryLacksData {
+        name: missing.name.clone(),
+        primary: node_name(state, row.primary),
+        node: node_name(state, row.node),
+    })
+}
+
+/// Rejects the restore, reset or import of a volume while its standby has a copy to continue on, and its primary is
+/// lost or has none of the data any more. After a promotion, the same command keeps that copy as former data.
 pub fn check_replacement(view: ClusterView<'_>, name: &str) -> Result<(), PromotionError> {
     let state = view.state;
     let Some(row) = standby_of(state, name) else {
         return Ok(());
     };
-    let is_usable = is_lost(view, row)
+    // A primary that still has some volumes may have written to them since, so a user may prefer them to the copy.
+    let has_lost_all =
+        standbys::current_volumes(state, row).all(|volume| state.volumes().is_missing(volume));
+    let is_usable = (is_lost(view, row) || has_lost_all)
         && view.liveness.of(row.node) == NodeState::Ready
         && check_volumes(state, row).is_ok()
         && check_node(view, row).is_ok();
+    if is_usable && let Some(error) = primary_lacks_data(view, row) {
+        return Err(error);
+    }
     match copy(view, row) {
         Some(copy) if is_usable => Err(PromotionError::DiscardsCopy {
             name: name.to_owned(),
