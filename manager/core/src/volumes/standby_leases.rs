@@ -59,10 +59,9 @@ fn may_be_promoted(state: &State, volumes: &[&Volume]) -> bool {
 /// Returns whether some of the volumes were promoted, and the node has yet to stop tasks. A promotion leaves a volume
 /// behind whose data was replaced after the copy began.
 fn awaits_former_tasks(state: &State, node: NodeId, volumes: &[String]) -> bool {
-    let was_promoted = volumes.iter().any(|name| {
-        let lost = state.standbys().lost_period(name);
-        lost.is_some_and(|lost| lost.node == node)
-    });
+    let was_promoted = volumes
+        .iter()
+        .any(|name| state.standbys().lost_period_on(name, node).is_some());
     was_promoted
         && state
             .tasks_of_node(node)
