@@ -15,7 +15,7 @@ use crate::{
     cluster::liveness::ClusterView,
     volumes::{
         self, node_name,
-        operations::standbys::{self, Failover, FailoverObstacle, NoStandby},
+        operations::standbys::{self, Failover, FailoverObstacle, NoStandby, PromotionError},
         standbys::StandbyGroup,
     },
 };
@@ -109,6 +109,16 @@ fn of_running_primary(view: ClusterView<'_>, group: &StandbyGroup) -> Option<Pro
     if view.liveness.of(row.node) == NodeState::Down {
         let standby = gap(view, row, StandbyObstacle::NodeDown);
         return Some(ProblemCause::StandbyBehind {
+            standby: Box::new(standby),
+        });
+    }
+    // The problem of a missing volume advises a restore, although the copy is probably newer than any backup.
+    let volume = row.volumes.keys().next()?;
+    if let Err(error @ PromotionError::PrimaryLacksData { .. }) =
+        standbys::promote(view, volume, true)
+    {
+        let standby = gap(view, row, StandbyObstacle::Unusable(error.to_string()));
+        return Some(ProblemCause::FailoverBlocked {
             standby: Box::new(standby),
         });
     }

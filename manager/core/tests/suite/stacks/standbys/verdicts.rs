@@ -8,7 +8,7 @@ use muster_core::{
         liveness::ClusterView,
         problems::{self, LeaderFacts},
     },
-    command::Command,
+    command::{Command, VolumeCommand},
     volumes::node_name,
 };
 use muster_types::{
@@ -208,6 +208,20 @@ fn a_copy_on_which_the_tasks_could_not_start_is_a_problem_before_the_loss() {
         &cluster,
         "failover-blocked",
         "lacks an image: no such image",
+    );
+}
+
+#[test]
+fn a_primary_that_has_lost_its_data_points_to_the_copy() {
+    let (mut cluster, standby) = shop(AUTOMATIC);
+    cluster.commit(Command::Volumes(VolumeCommand::Report {
+        node: standby.primary,
+        changes: vec![("uploads".to_owned(), None)],
+    }));
+    assert_problem(
+        &cluster,
+        "failover-blocked",
+        "then run `muster volume promote uploads`",
     );
 }
 
