@@ -146,6 +146,7 @@ impl Standbys {
     async fn store_and_apply(self, orders: StandbyOrders) -> StandbyReport {
         let mut store = self.store.lock().await;
         let mut store_failure = None;
+        let has_same_history = store.incarnation() == orders.incarnation;
         if store.accept(&orders) {
             // The orders apply even if they cannot be stored, because they may make room on a full disk.
             store_failure = store.save(&orders).await.err().map(disk_failure);
@@ -153,7 +154,7 @@ impl Standbys {
             let volumes = &self.host.volumes;
             for id in volumes.copies.ids() {
                 if !orders::needs_copy(&orders, id) {
-                    volumes.discard_copy(id, self.host.node);
+                    volumes.discard_copy(id, has_same_history);
                 }
             }
         }

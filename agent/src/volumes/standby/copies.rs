@@ -11,6 +11,8 @@
 //! node may keep or remove an earlier generation independently, and no survey mistakes the copy for data.
 //!
 //! The record is written before the directories and removed after them, so a crash leaves no files without a record.
+//! A copy that is no longer needed is deleted at once only if its primary has just renewed it. Any other may be all
+//! that is left of its volumes, and becomes [removed data](crate::volumes::removed).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +21,7 @@ use std::{
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use muster_files::{Durability, write_atomically};
@@ -28,7 +31,7 @@ use muster_proto::{
 };
 use muster_types::{
     host_storage::HostStorage,
-    id::{NodeId, StandbyId, UploadId},
+    id::{StandbyId, UploadId},
     lock::MutexExt,
     standby::{StandbyFailure, StandbyOrder},
     volume::{Claim, FormerOrigin},
@@ -46,10 +49,12 @@ use crate::{
 const RECORD: &str = "record.json";
 const MANIFEST: &str = "manifest";
 
+/// Maximum age of a round that shows that the primary still has the data. It allows for a few rounds at the default
+/// interval, and is shorter than it takes a user to notice a loss and give the volume up.
+const RENEWED_AGE_MAX: Duration = Duration::from_mins(1);
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CopyRecord {
-    /// This host's node when the copy was made. The copy can outlive that membership.
-    node: NodeId,
     /// In the order of the standby's claims.
     places: Vec<CopyPlace>,
     /// The committed round is applied, and claims may have taken some of the trees. No process runs on it again.
@@ -171,20 +176,20 @@ impl CopyDirectory {
         self.manifest().is_dir() && record.places.iter().all(|place| place.path.is_dir())
     }
 
-    /// Deletes the copy. The record stays if one of its disks is not mounted.
+    /// Deletes the copy. Fails without a change if one of its disks is not mounted.
     fn delete(&self) -> io::Result<()> {
         // A cancelled volume process holds this lock until it has exited.
         if let Ok(manifest) = File::open(self.manifest()) {
             flock(&manifest, FlockOperation::LockExclusive)?;
         }
-        // Without the manifest, nothing takes the remaining files for a round.
-        remove_if_present(&self.manifest())?;
         let places = self.read()?.map(|record| record.places).unwrap_or_default();
-        for place in &places {
-            remove_if_present(&place.path)?;
-        }
         if places.iter().any(CopyPlace::has_lost_disk) {
             return Err(io::Error::other("its disk is not mounted"));
+        }
+        // Without the manifest, nothing takes the remaining files for a round.
+        remove_if_present(&self.manifest())?;
+        for place in &places {
+            remove_if_present(&place.path)?;
         }
         remove_if_present(&self.0)
     }
@@ -353,7 +358,6 @@ impl Volumes {
     pub(super) async fn prepare_copy(
         &self,
         order: &StandbyOrder,
-        node: NodeId,
         has_missed_files: bool,
     ) -> Result<CopyRecord, StandbyFailure> {
         let id = order.id;
@@ -374,7 +378,6 @@ impl Volumes {
         let created = copies.with_files(id, move |directory| {
             let places = paths.into_iter();
             directory.create(CopyRecord {
-                node,
                 places: places
                     .map(|(volume, path)| CopyPlace::new(volume, path))
                     .collect(),
@@ -434,42 +437,43 @@ impl Volumes {
         checked.await?.map_err(ExecutorError::Rejected)
     }
 
-    /// Begins to delete a copy that no order needs. After a failure, the next daemon tries again.
-    pub(super) fn discard_copy(&self, id: StandbyId, node: NodeId) {
+    /// Begins to remove a copy that no order needs. After a failure, the next daemon tries again. `has_same_history` is
+    /// false if the managers may never have known the copy, because they have a restored state or another cluster.
+    pub(super) fn discard_copy(&self, id: StandbyId, has_same_history: bool) {
         self.copies.ids.locked().remove(&id);
         let volumes = self.clone();
         tokio::spawn(async move {
-            match volumes.delete_copy(id, node).await {
+            match volumes.remove_copy(id, has_same_history).await {
                 Ok(()) => tracing::info!(%id, "removed a standby copy that is no longer needed"),
                 Err(error) => tracing::warn!(%id, %error, "cannot remove a standby copy"),
             }
         });
     }
 
-    async fn delete_copy(&self, id: StandbyId, node: NodeId) -> executor::Result<()> {
+    async fn remove_copy(&self, id: StandbyId, has_same_history: bool) -> executor::Result<()> {
         let copies = &self.copies;
         let access = copies.access(id);
         let _in_use = access.in_use.lock().await;
         let record = copies.with_files(id, CopyDirectory::read).await?;
         let record = record.map_err(|error| disk_error(&error))?;
-        if let Some(record) = record
-            && record.node != node
-        {
-            self.keep_copy_as_removed(id, record.is_promoted).await?;
+        let is_kept = match copies.inspect(id).await {
+            Ok(Some(round)) => may_be_only_copy(&round, has_same_history),
+            // The claims have usually taken all trees of a promoted copy.
+            Ok(None) => record.is_some_and(|record| record.is_promoted),
+            Err(failure) => failure != StandbyFailure::DiskMissing,
+        };
+        if is_kept {
+            self.keep_copy_as_removed(id).await?;
         }
         let deleted = copies.with_files(id, CopyDirectory::delete).await?;
         deleted.map_err(|error| disk_error(&error))
     }
 
-    /// Turns the copy from an earlier membership into removed data. The present managers know nothing about its
-    /// primary, so it may be all that is left of its volumes.
-    async fn keep_copy_as_removed(&self, id: StandbyId, is_promoted: bool) -> executor::Result<()> {
+    /// Turns the trees of a copy into removed data, which expires after seven days.
+    async fn keep_copy_as_removed(&self, id: StandbyId) -> executor::Result<()> {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        if !is_promoted && self.copies.inspect(id).await == Ok(None) {
-            return Ok(());
-        }
         let record = self.copies.promote(id).await?;
         let Some((record, dir)) = record.zip(store.former_directory(true).await?) else {
             return Ok(());
@@ -477,6 +481,13 @@ impl Volumes {
         let kept = blocking(move || add_to_removed(&RemovedData::new(dir), &record));
         kept.await?.map_err(|error| disk_error(&error))
     }
+}
+
+/// Returns whether the primary may have lost the data since this round.
+fn may_be_only_copy(round: &v1::RoundReport, has_same_history: bool) -> bool {
+    let age = round.age_ms.map(Duration::from_millis);
+    let is_renewed = !round.is_age_estimated && age.is_some_and(|age| age <= RENEWED_AGE_MAX);
+    !(has_same_history && is_renewed)
 }
 
 /// Renames each tree within its file system, and lists it among the removed data. Blocks.
@@ -514,7 +525,6 @@ mod tests {
         let copies = StandbyCopies::new(&scratch.path().join("records"));
         let place = CopyPlace::new("db".to_owned(), scratch.path().join("former/standby"));
         let record = CopyRecord {
-            node: NodeId::from_bits(2),
             places: vec![place.clone()],
             is_promoted: false,
         };
@@ -547,6 +557,7 @@ mod tests {
         directory.write(&record).unwrap();
         fs::rename(&disk, &unmounted).unwrap();
         assert_eq!(directory.reopen(true), Err(StandbyFailure::DiskMissing));
+        assert!(directory.delete().is_err());
         assert!(!disk.exists());
         fs::rename(&unmounted, &disk).unwrap();
         assert_eq!(directory.reopen(true), Ok(Some(record)));
@@ -592,6 +603,24 @@ mod tests {
         assert_eq!(fs::read_to_string(former.join("rows")).unwrap(), "missed");
         assert!(volume.has_missed_writes(&former));
         assert!(volume.expiring(first.marker).is_empty());
+    }
+
+    #[test]
+    fn only_a_copy_that_was_just_renewed_is_deleted_at_once() {
+        for (age_ms, is_age_estimated, has_same_history, is_kept) in [
+            (Some(20_000), false, true, false),
+            (Some(20_000), false, false, true),
+            (Some(20_000), true, true, true),
+            (Some(90_000), false, true, true),
+            (None, false, true, true),
+        ] {
+            let round = v1::RoundReport {
+                age_ms,
+                is_age_estimated,
+                ..v1::RoundReport::default()
+            };
+            assert_eq!(may_be_only_copy(&round, has_same_history), is_kept);
+        }
     }
 
     #[test]

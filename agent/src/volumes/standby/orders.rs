@@ -51,6 +51,12 @@ impl OrderStore {
         self.latest.is_some()
     }
 
+    /// Returns the cluster's incarnation in the latest orders. It is zero if this membership has had none.
+    pub(super) fn incarnation(&self) -> u64 {
+        self.latest
+            .map_or(self.stored.incarnation, |(incarnation, _)| incarnation)
+    }
+
     /// Returns false for orders from an earlier state than the node has seen, as a deposed leader sends them.
     pub(super) fn accept(&mut self, orders: &StandbyOrders) -> bool {
         let position = (orders.incarnation, orders.version);

@@ -196,9 +196,7 @@ impl RoundReceiver {
         let order = self.order();
         let volumes = &self.host.volumes;
         let has_missed_files = self.status.borrow().failure == Some(StandbyFailure::DiskMissing);
-        let record = volumes
-            .prepare_copy(&order, self.host.node, has_missed_files)
-            .await?;
+        let record = volumes.prepare_copy(&order, has_missed_files).await?;
         self.status.send_modify(|status| {
             // An earlier failure was then one of the preparation, and the first round may take hours.
             if !status.is_prepared {
