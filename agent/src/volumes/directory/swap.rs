@@ -50,7 +50,7 @@ impl VolumeDirectory {
     }
 
     /// Returns whether storage of the host has files that no task of this volume has used.
-    pub(super) fn has_other_files(&self) -> io::Result<bool> {
+    pub(in crate::volumes) fn has_other_files(&self) -> io::Result<bool> {
         let belongs_to_volume = self
             .marker_file()?
             .is_some_and(|file| self.is_described_by(&file));
@@ -149,7 +149,11 @@ impl VolumeDirectory {
         volume: VolumeId,
     ) -> Result<(), String> {
         let stored = self.marker().ok().flatten();
-        if stored.is_some_and(|marker| marker.id == volume) && self.is_intact() {
+        // The removal of an earlier generation forgets its marker, and leaves its files at the path.
+        let last_claimed = self.as_last_claimed();
+        let is_earlier_generation = stored.is_some_and(|marker| marker.id == volume)
+            || last_claimed.is_some_and(|last_claimed| last_claimed.records == self.records);
+        if is_earlier_generation && self.is_intact() {
             return self.check_movable(shown_path);
         }
         self.check_swap(shown_path, None)

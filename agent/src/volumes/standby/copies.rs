@@ -606,6 +606,23 @@ mod tests {
     }
 
     #[test]
+    fn the_dismissed_files_of_an_earlier_generation_are_no_obstacle() {
+        let scratch = tempfile::tempdir().unwrap();
+        let data = scratch.path().join("media");
+        fs::create_dir(&data).unwrap();
+        let large = File::create(data.join("film")).unwrap();
+        large.set_len(64 << 20).unwrap();
+        let records = scratch.path().join("records");
+        let volume = VolumeDirectory::of_path(records.join("media"), data)
+            .with_last_claim(records.join("last"));
+        let first = claim(1, ExpectedContent::Existing);
+        assert!(volume.check_standby("media", first.marker.id).is_err());
+        volume.claim(&first, false).unwrap();
+        volume.forget().unwrap();
+        assert_eq!(volume.check_standby("media", first.marker.id), Ok(()));
+    }
+
+    #[test]
     fn only_a_copy_that_was_just_renewed_is_deleted_at_once() {
         for (age_ms, is_age_estimated, has_same_history, is_kept) in [
             (Some(20_000), false, true, false),

@@ -12,6 +12,7 @@ use muster_types::{
     standby::{CopyReport, StandbyFailure, StandbyOrder, StandbyStep},
     task::Template,
     version::Version,
+    volume::Claim,
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -21,6 +22,7 @@ use super::{
 use crate::{
     dial::Stream,
     volumes::{
+        blocking,
         jobs::{check_bind_sources, peer},
         process::{VolumeProcess, is_final},
     },
@@ -291,6 +293,34 @@ impl RoundReceiver {
                 .filter_map(|claim| Some(claim.storage.as_ref()?.path()))
                 .collect();
             check_bind_sources(store, task, &pinned_paths).map_err(StandbyFailure::Other)?;
+            for claim in &task.volumes {
+                if claims.iter().all(|copied| copied.name != claim.name) {
+                    self.check_empty_start(claim).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A path that is not copied starts empty after a promotion. Fails if other files here would prevent that.
+    async fn check_empty_start(&self, claim: &Claim) -> Result<(), StandbyFailure> {
+        let Some(storage) = &claim.storage else {
+            return Ok(());
+        };
+        if storage.file_system().is_some() {
+            return Ok(());
+        }
+        let found = self.host.volumes.find_on_host(&claim.name, storage).await;
+        let Some(directory) = found.map_err(other_failure)? else {
+            return Ok(());
+        };
+        let occupied = blocking(move || directory.has_other_files()).await;
+        if occupied.map_err(other_failure)?.map_err(other_failure)? {
+            return Err(StandbyFailure::Other(format!(
+                "{} is not copied, and cannot start empty because the standby's node has other files there; move \
+                 them away",
+                storage.path()
+            )));
         }
         Ok(())
     }
