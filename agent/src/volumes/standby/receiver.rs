@@ -73,7 +73,8 @@ impl ReceiverStatus {
             is_ready: self.is_prepared && self.ready_for == templates(&order.tasks),
             last_round: self.committed.and_then(|round| round.last_round),
             sealed: self.sealed,
-            failure: self.failure.clone().or_else(|| self.tasks_failure.clone()),
+            // The managers must not fail over to a node that cannot start the tasks.
+            failure: self.tasks_failure.clone().or_else(|| self.failure.clone()),
             ..CopyReport::default()
         }
     }

@@ -128,9 +128,9 @@ fn of_running_primary(view: ClusterView<'_>, group: &StandbyGroup) -> Option<Pro
         });
     }
     // The copy is current, but the tasks could not start on it.
-    let obstacle = match failure(view, row) {
-        Some(failure @ StandbyFailure::Image(_)) => StandbyObstacle::Rounds(failure.clone()),
-        Some(_) | None => lacking_node(view, group)?,
+    let obstacle = match standbys::preparation_failure(view, row) {
+        Some(failure) => StandbyObstacle::Rounds(failure.clone()),
+        None => lacking_node(view, group)?,
     };
     let standby = gap(view, row, obstacle);
     Some(ProblemCause::FailoverBlocked {

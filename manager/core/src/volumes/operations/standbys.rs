@@ -25,7 +25,7 @@ pub use self::{
     placement::{NoStandby, choose},
     promotion::{
         CopyAge, Failover, FailoverObstacle, PromotionError, check_failover, check_replacement,
-        copy, failover, fence_remaining, promote,
+        copy, failover, fence_remaining, preparation_failure, promote,
     },
     shutdown::delays_shutdown,
 };

@@ -25,7 +25,7 @@ use muster_types::{
     cluster::ClusterSpec,
     id::NodeId,
     service::STACK_LABEL,
-    standby::{LostPeriod, PromotionCause, Standby},
+    standby::{CopyReport, LostPeriod, PromotionCause, Standby, StandbyFailure, StandbyReport},
     version::Term,
     volume::ExpectedContent,
 };
@@ -344,6 +344,26 @@ fn a_copy_that_is_too_old_waits_for_a_user() {
     promote(&mut cluster, false).expect("accepted");
     cluster.run(5);
     cluster.assert_home(standby.node);
+}
+
+#[test]
+fn a_node_that_cannot_start_the_tasks_gets_no_failover() {
+    let (mut cluster, standby) = shop(AUTOMATIC);
+    for is_ready in [true, false] {
+        let copy = CopyReport {
+            age: Some(Duration::ZERO),
+            is_ready,
+            failure: Some(StandbyFailure::Other("/etc/db.conf is missing".to_owned())),
+            ..CopyReport::default()
+        };
+        let report = StandbyReport {
+            copies: [(standby.id, copy)].into(),
+            ..StandbyReport::default()
+        };
+        cluster.world.report_standbys(standby.node, report);
+        let checked = standbys::check_failover(view(&cluster.world), &standby);
+        assert_eq!(checked.is_ok(), is_ready, "{checked:?}");
+    }
 }
 
 #[test]

@@ -237,6 +237,22 @@ fn describe_unsuitable(error: OperationError) -> String {
     }
 }
 
+/// Returns what the standby's node lacks for the tasks, such as an image or the source of a bind mount. A node that is
+/// ready for them has reported only the failure of a round.
+#[must_use]
+pub fn preparation_failure<'a>(view: ClusterView<'a>, row: &Standby) -> Option<&'a StandbyFailure> {
+    let (report, _) = view.liveness.copy_report(row)?;
+    report.failure.as_ref().filter(|failure| match failure {
+        StandbyFailure::Image(_) => true,
+        StandbyFailure::Other(_) => !report.is_ready,
+        StandbyFailure::Unreachable
+        | StandbyFailure::PauseTooLong
+        | StandbyFailure::DiskFull
+        | StandbyFailure::DiskMissing
+        | StandbyFailure::SourceMissing(_) => false,
+    })
+}
+
 /// Checks everything that a failover needs, except the wait. While the primary is up, the result says what would
 /// happen if it were lost now.
 pub fn check_failover(view: ClusterView<'_>, row: &Standby) -> Result<(), FailoverObstacle> {
@@ -267,7 +283,7 @@ pub fn check_failover(view: ClusterView<'_>, row: &Standby) -> Result<(), Failov
     if let Some(name) = standbys::uncopied(state, row).lacking.pop() {
         return Err(FailoverObstacle::LacksVolume(name));
     }
-    if let Some(failure @ StandbyFailure::Image(_)) = &report.failure {
+    if let Some(failure) = preparation_failure(view, row) {
         let primary = node_name(state, row.primary);
         let (cause, next_step) = failure.describe(&primary, &node_name(state, row.node));
         return Err(FailoverObstacle::Unusable(format!("{cause}; {next_step}")));
