@@ -100,8 +100,16 @@ fn add(
             replaced.push(other.id);
         }
     }
+    let earlier = state.standbys().of_stack(&row.stack, row.primary);
+    let former_nodes = earlier
+        .filter(|earlier| earlier.volumes == row.volumes && earlier.node != row.node)
+        .map(|earlier| state.standbys().tried_nodes(earlier));
     for id in replaced {
         remove(state, id, touched);
+    }
+    if let Some(mut nodes) = former_nodes {
+        nodes.retain(|node| state.node(*node).is_some());
+        state.standbys_mut().set_former_nodes(row.id, nodes);
     }
     put(state, row.clone(), touched);
     // A cluster that is restored from an earlier backup of the state would not know this copy.

@@ -2,7 +2,7 @@
 //!
 //! Only `apply` changes them. The age of a copy is not here, because rounds stay out of the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     id::{NodeId, StandbyId},
@@ -16,6 +16,9 @@ const LOST_PERIODS_MAX: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Standbys {
     rows: BTreeMap<StandbyId, Standby>,
+    /// The nodes that have kept the same copy before each row.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    former_nodes: BTreeMap<StandbyId, BTreeSet<NodeId>>,
     /// The latest lost period of each former primary, oldest first, by the name of the volume.
     lost_periods: BTreeMap<String, Vec<LostPeriod>>,
 }
@@ -72,7 +75,19 @@ impl Standbys {
     }
 
     pub(crate) fn remove(&mut self, id: StandbyId) -> Option<Standby> {
+        self.former_nodes.remove(&id);
         self.rows.remove(&id)
+    }
+
+    /// Returns the row's node, and those that have kept the same copy before it.
+    pub(crate) fn tried_nodes(&self, row: &Standby) -> BTreeSet<NodeId> {
+        let mut nodes = self.former_nodes.get(&row.id).cloned().unwrap_or_default();
+        nodes.insert(row.node);
+        nodes
+    }
+
+    pub(crate) fn set_former_nodes(&mut self, id: StandbyId, nodes: BTreeSet<NodeId>) {
+        self.former_nodes.insert(id, nodes);
     }
 
     pub(crate) fn note_loss(&mut self, name: &str, lost: LostPeriod) {

@@ -147,7 +147,9 @@ pub(crate) fn lacking_node(view: ClusterView<'_>, group: &StandbyGroup) -> Optio
     Some(match standbys::choose(view, group).err()? {
         NoStandby::NotUpgraded => StandbyObstacle::NotUpgraded,
         NoStandby::Settings(sentence) => StandbyObstacle::Unusable(sentence),
-        error @ NoStandby::Unreadable(_) => StandbyObstacle::Unusable(error.to_string()),
+        error @ (NoStandby::Unreadable(_) | NoStandby::Nested(..)) => {
+            StandbyObstacle::Unusable(error.to_string())
+        }
         NoStandby::SingleNode => StandbyObstacle::SingleNode,
         NoStandby::NoNode(reasons) => StandbyObstacle::NoNode(reasons),
     })

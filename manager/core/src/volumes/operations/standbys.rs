@@ -159,7 +159,7 @@ fn node_of_new_standby(view: ClusterView<'_>, group: &StandbyGroup) -> Option<No
             && row.fence == group.settings.fence()
             && !row.is_recovered;
         if has_same_terms && !placement::must_leave(view, group, row) {
-            return None;
+            return placement::after_refusal(view, group, row);
         }
         let node = choose(view, group).ok()?;
         return (!has_same_terms || node != row.node).then_some(node);

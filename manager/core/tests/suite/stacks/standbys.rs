@@ -27,7 +27,7 @@ use muster_types::{
     service::STACK_LABEL,
     standby::{CopyReport, LostPeriod, PromotionCause, Standby, StandbyFailure, StandbyReport},
     version::Term,
-    volume::ExpectedContent,
+    volume::{ExpectedContent, VolumeCopy},
 };
 
 use self::cluster::{Cluster, service};
@@ -171,6 +171,33 @@ fn a_standby_waits_for_its_node_through_a_reboot_but_not_through_a_drain() {
     cluster.run(2);
     assert_eq!(cluster.standby().node, third_node(&standby));
     cluster.assert_home(standby.primary);
+}
+
+#[test]
+fn paths_that_contain_each_other_get_no_copy() {
+    let mut cluster = Cluster::new(2);
+    let paths = ["/data", "/data/sub"].map(|path| (path.to_owned(), Some(VolumeCopy::Empty)));
+    for node in [node_id(1), node_id(2)] {
+        let changes = paths.to_vec();
+        cluster.commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+    }
+    cluster.up(&["outer bind=/data", "inner bind=/data/sub"], AUTOMATIC);
+    assert!(cluster.world.state.standbys().is_empty());
+    let groups = groups(&cluster.world.state);
+    let chosen = standbys::choose(view(&cluster.world), &groups[0]);
+    assert!(matches!(chosen, Err(NoStandby::Nested(..))), "{chosen:?}");
+}
+
+#[test]
+fn each_node_gets_one_attempt_to_prepare_itself() {
+    let (mut cluster, standby) = shop(AUTOMATIC);
+    let third = third_node(&standby);
+    cluster.unprepared = [standby.node, third].into();
+    cluster.run(35);
+    let second = cluster.standby();
+    assert_eq!(second.node, third);
+    cluster.run(70);
+    assert_eq!(cluster.standby().id, second.id);
 }
 
 #[test]

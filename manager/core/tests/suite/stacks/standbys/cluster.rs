@@ -50,6 +50,8 @@ pub(super) struct Cluster {
     pub(super) world: World,
     /// Nodes that no other node reaches. One that only the managers have lost is not among them.
     pub(super) isolated: BTreeSet<NodeId>,
+    /// Nodes that report the lack of a path that the tasks mount.
+    pub(super) unprepared: BTreeSet<NodeId>,
     pub(super) do_rounds_fail: bool,
     pub(super) do_seals_hang: bool,
     pub(super) does_last_round_fail: bool,
@@ -82,6 +84,7 @@ impl Cluster {
         Self {
             world,
             isolated: BTreeSet::new(),
+            unprepared: BTreeSet::new(),
             do_rounds_fail: false,
             do_seals_hang: false,
             does_last_round_fail: false,
@@ -242,6 +245,10 @@ impl Cluster {
                 is_ready: true,
                 ..CopyReport::default()
             };
+            if self.unprepared.contains(&row.node) {
+                report.is_ready = false;
+                report.failure = Some(StandbyFailure::Other("a path is missing".to_owned()));
+            }
             match order.map(|order| order.step) {
                 Some(StandbyStep::Seal(version)) if !self.do_seals_hang => {
                     report.sealed = Some(version);
