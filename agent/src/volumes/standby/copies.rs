@@ -360,9 +360,6 @@ impl Volumes {
         order: &StandbyOrder,
         has_missed_files: bool,
     ) -> Result<CopyRecord, StandbyFailure> {
-        let mounted = order.tasks.iter().flat_map(|task| &task.volumes);
-        let claims: Vec<&Claim> = order.claims.iter().chain(mounted).collect();
-        check_nesting(&claims).map_err(StandbyFailure::Other)?;
         let id = order.id;
         let copies = &self.copies;
         copies.ids.locked().insert(id);
@@ -484,26 +481,6 @@ impl Volumes {
         let kept = blocking(move || add_to_removed(&RemovedData::new(dir), &record));
         kept.await?.map_err(|error| disk_error(&error))
     }
-}
-
-/// Fails if the path of one volume contains that of another. The promotion of the outer one would set the inner one
-/// aside, which also rules out a move.
-fn check_nesting(claims: &[&Claim]) -> Result<(), String> {
-    for outer in claims {
-        for inner in claims.iter().filter(|inner| inner.name != outer.name) {
-            if let Some(outer_storage) = &outer.storage
-                && let Some(inner_storage) = &inner.storage
-                && outer_storage.contains(inner_storage)
-            {
-                return Err(format!(
-                    "volume {} shares its files with volume {}, and cannot have a standby copy; mount paths that \
-                     do not contain each other",
-                    inner.name, outer.name
-                ));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Returns whether the primary may have lost the data since this round.
@@ -643,18 +620,6 @@ mod tests {
         volume.claim(&first, false).unwrap();
         volume.forget().unwrap();
         assert_eq!(volume.check_standby("media", first.marker.id), Ok(()));
-    }
-
-    #[test]
-    fn paths_that_contain_each_other_get_no_copy() {
-        let bind = |path: &str| Claim {
-            name: path.to_owned(),
-            storage: Some(HostStorage::Bind(path.to_owned())),
-            ..claim(1, ExpectedContent::Marked)
-        };
-        let data = bind("/srv/data");
-        assert!(check_nesting(&[&bind("/srv/data/sub"), &data]).is_err());
-        assert!(check_nesting(&[&data, &data, &bind("/srv/data2")]).is_ok());
     }
 
     #[test]
