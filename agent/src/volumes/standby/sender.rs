@@ -268,6 +268,12 @@ impl RoundSender {
                 .freezes
                 .prepare(&*volumes.executor, self.writers(), &self.host.agent_dir)
                 .await
+                .inspect_err(|_| {
+                    // The process has got no request that could commit.
+                    if is_fence_new {
+                        self.host.fence.withdraw(self.order().id);
+                    }
+                })
                 .map_err(|error| {
                     other_failure(format!("a container cannot be frozen ({error})"))
                 })?;
