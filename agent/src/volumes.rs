@@ -95,8 +95,8 @@ pub(crate) struct Volumes {
 #[derive(Debug)]
 enum RecoveredData {
     Former(FormerPlace),
-    /// The path of a volume's files in a promoted standby copy.
-    Standby(PathBuf),
+    /// The path of a volume's files in a promoted standby copy, and the options of its mount.
+    Standby(PathBuf, VolumeOptions),
 }
 
 impl Volumes {
@@ -150,6 +150,15 @@ impl Volumes {
         }
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
         let recovered = self.recovered_by(store, claim).await?;
+        // The claim of a survey has no options, and may come before that of the task.
+        let options = match &recovered {
+            Some((_, RecoveredData::Standby(_, recorded)))
+                if *options == VolumeOptions::default() =>
+            {
+                recorded
+            }
+            Some(_) | None => options,
+        };
         let (volume, is_new) = match store.find(&claim.name).await? {
             Some(volume) => (volume, false),
             None if claim.content.has_data() && recovered.is_none() => {
@@ -189,8 +198,8 @@ impl Volumes {
         let ExpectedContent::Imported(id) = claim.content else {
             return Ok(None);
         };
-        if let Some(tree) = self.copies.take(id, &claim.name).await? {
-            return Ok(Some((id, RecoveredData::Standby(tree))));
+        if let Some((tree, options)) = self.copies.take(id, &claim.name).await? {
+            return Ok(Some((id, RecoveredData::Standby(tree, options))));
         }
         let former = self.find_former(store, &claim.name, id).await?;
         Ok(former.map(|place| (id, RecoveredData::Former(place))))
@@ -454,7 +463,7 @@ fn stage_recovered(
     data: RecoveredData,
 ) -> io::Result<()> {
     let place = match data {
-        RecoveredData::Standby(tree) => return directory.stage(&tree, id),
+        RecoveredData::Standby(tree, _) => return directory.stage(&tree, id),
         RecoveredData::Former(place) => place,
     };
     directory.stage(&place.path(), id)?;

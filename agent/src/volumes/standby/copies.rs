@@ -33,6 +33,7 @@ use muster_types::{
     host_storage::HostStorage,
     id::{StandbyId, UploadId},
     lock::MutexExt,
+    mount::VolumeOptions,
     standby::{StandbyFailure, StandbyOrder},
     volume::{Claim, FormerOrigin},
 };
@@ -43,7 +44,10 @@ use tokio_util::sync::CancellationToken;
 use super::{disk_failure, job, other_failure};
 use crate::{
     executor::{self, ExecutorError, volumes::VolumeStore},
-    volumes::{Volumes, blocking, disk_error, host_files, process::run_job, removed::RemovedData},
+    volumes::{
+        Volumes, blocking, disk_error, host_files, options_of, process::run_job,
+        removed::RemovedData,
+    },
 };
 
 const RECORD: &str = "record.json";
@@ -65,6 +69,8 @@ pub(super) struct CopyRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct CopyPlace {
     volume: String,
+    /// The options with which a promotion creates the volume.
+    options: VolumeOptions,
     path: PathBuf,
     /// The mount point above the path. It tells a disk that is not mounted from files that were deleted.
     mount_point: Option<PathBuf>,
@@ -72,11 +78,12 @@ struct CopyPlace {
 
 impl CopyPlace {
     /// Blocks.
-    fn new(volume: String, path: PathBuf) -> Self {
+    fn new(volume: String, options: VolumeOptions, path: PathBuf) -> Self {
         let mut ancestors = path.ancestors();
         let mount_point = ancestors.find(|ancestor| host_files::is_mount_point(ancestor));
         Self {
             volume,
+            options,
             mount_point: mount_point.map(Path::to_owned),
             path,
         }
@@ -306,13 +313,13 @@ impl StandbyCopies {
         Ok(None)
     }
 
-    /// Returns the files of a volume in the copy that a claim names as its upload. `None` if the upload is no copy, or
-    /// if an earlier claim has taken the files.
+    /// Returns the files and the options of a volume in the copy that a claim names as its upload. `None` if the upload
+    /// is no copy, or if an earlier claim has taken the files.
     pub(in crate::volumes) async fn take(
         &self,
         upload: UploadId,
         volume: &str,
-    ) -> executor::Result<Option<PathBuf>> {
+    ) -> executor::Result<Option<(PathBuf, VolumeOptions)>> {
         let id = StandbyId::from_bits(upload.bits());
         if !self.ids.locked().contains(&id) {
             return Ok(None);
@@ -324,8 +331,8 @@ impl StandbyCopies {
             return Ok(None);
         };
         let place = record.places.iter().find(|place| place.volume == volume);
-        let tree = place.map(CopyPlace::tree);
-        blocking(move || tree.filter(|tree| tree.is_dir())).await
+        let files = place.map(|place| (place.tree(), place.options.clone()));
+        blocking(move || files.filter(|(tree, _)| tree.is_dir())).await
     }
 
     /// Makes the trees of all volumes those of the committed round, for good. The caller holds the copy's lock.
@@ -372,14 +379,22 @@ impl Volumes {
         if let Some(store) = self.executor.volumes() {
             for (index, claim) in order.claims.iter().enumerate() {
                 let path = self.path_for_copy(store, id, index, claim).await;
-                paths.push((claim.name.clone(), path.map_err(other_failure)?));
+                let options = order
+                    .tasks
+                    .iter()
+                    .find_map(|task| options_of(task, &claim.name));
+                paths.push((
+                    claim.name.clone(),
+                    options.unwrap_or_default(),
+                    path.map_err(other_failure)?,
+                ));
             }
         }
         let created = copies.with_files(id, move |directory| {
             let places = paths.into_iter();
             directory.create(CopyRecord {
                 places: places
-                    .map(|(volume, path)| CopyPlace::new(volume, path))
+                    .map(|(volume, options, path)| CopyPlace::new(volume, options, path))
                     .collect(),
                 is_promoted: false,
             })
@@ -523,7 +538,11 @@ mod tests {
     fn seeded() -> (TempDir, StandbyCopies, CopyRecord) {
         let scratch = tempfile::tempdir().unwrap();
         let copies = StandbyCopies::new(&scratch.path().join("records"));
-        let place = CopyPlace::new("db".to_owned(), scratch.path().join("former/standby"));
+        let place = CopyPlace::new(
+            "db".to_owned(),
+            VolumeOptions::default(),
+            scratch.path().join("former/standby"),
+        );
         let record = CopyRecord {
             places: vec![place.clone()],
             is_promoted: false,
@@ -591,7 +610,7 @@ mod tests {
         record.is_promoted = true;
         copies.directory(ID).write(&record).unwrap();
         assert!(copies.directory(ID).reopen(true).is_err());
-        let tree = copies.take(ID.upload(), "db").await.unwrap().unwrap();
+        let (tree, _) = copies.take(ID.upload(), "db").await.unwrap().unwrap();
         volume.stage(&tree, ID.upload()).unwrap();
         let promoted = claim(3, ExpectedContent::Imported(ID.upload()));
         volume.claim(&promoted, false).unwrap();

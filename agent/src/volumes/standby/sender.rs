@@ -264,19 +264,16 @@ impl RoundSender {
         if report.event() == Event::Prepared {
             is_fence_new = self.enforce_fence().await?;
             let volumes = &self.host.volumes;
-            let freeze = volumes
+            let prepared = volumes
                 .freezes
                 .prepare(&*volumes.executor, self.writers(), &self.host.agent_dir)
-                .await
-                .inspect_err(|_| {
-                    // The process has got no request that could commit.
-                    if is_fence_new {
-                        self.host.fence.withdraw(self.order().id);
-                    }
-                })
-                .map_err(|error| {
-                    other_failure(format!("a container cannot be frozen ({error})"))
-                })?;
+                .await;
+            if prepared.is_err() && is_fence_new {
+                self.host.fence.withdraw(self.order().id);
+            }
+            let freeze = prepared.map_err(|error| {
+                other_failure(format!("a container cannot be frozen ({error})"))
+            })?;
             request.set_step(Step::Capture);
             request.freezers.clone_from(&freeze.freezers);
             self.frozen_tasks = Some(freeze);
