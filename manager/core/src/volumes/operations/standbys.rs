@@ -127,7 +127,12 @@ fn removal(
     let has_needless_fence = group.is_some_and(|group| group.settings.max_loss.is_none())
         && row.fence.is_some()
         && !is_deploying(state, &row.stack);
-    let is_due = is_unwanted || has_needless_fence || !standbys::is_current(state, row);
+    // A drained node gets no failover either, and its host may be switched off next.
+    let fences_for_drained_node = row.fence.is_some() && placement::is_drained(state, row.node);
+    let is_due = is_unwanted
+        || has_needless_fence
+        || fences_for_drained_node
+        || !standbys::is_current(state, row);
     (is_due && may_give_up(view, row)).then_some(StandbyCommand::Remove(row.id))
 }
 

@@ -201,6 +201,17 @@ fn each_node_gets_one_attempt_to_prepare_itself() {
 }
 
 #[test]
+fn the_drain_of_the_only_other_node_ends_the_fence() {
+    let mut cluster = Cluster::new(2);
+    cluster.up(SHOP, AUTOMATIC);
+    let standby = cluster.standby();
+    cluster.drain(standby.node, false);
+    cluster.run(2);
+    assert!(cluster.world.state.standbys().is_empty());
+    cluster.assert_home(standby.primary);
+}
+
+#[test]
 fn a_new_volume_begins_a_new_copy() {
     let (mut cluster, standby) = shop(AUTOMATIC);
     let lines = [SHOP[0], SHOP[1], SHOP[2], "queue pinned=jobs"];

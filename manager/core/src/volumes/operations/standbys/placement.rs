@@ -184,7 +184,7 @@ pub(super) fn must_leave(view: ClusterView<'_>, group: &StandbyGroup, row: &Stan
         && !has_room(view, group, row.node)
 }
 
-fn is_drained(state: &State, node: NodeId) -> bool {
+pub(super) fn is_drained(state: &State, node: NodeId) -> bool {
     let node = state.node(node);
     node.is_some_and(|node| node.spec.availability == Availability::Drain)
 }

@@ -284,18 +284,30 @@ pub fn check_failover(view: ClusterView<'_>, row: &Standby) -> Result<(), Failov
         return Err(FailoverObstacle::LacksVolume(name));
     }
     if let Some(failure) = preparation_failure(view, row) {
-        let primary = node_name(state, row.primary);
-        let (cause, next_step) = failure.describe(&primary, &node_name(state, row.node));
-        return Err(FailoverObstacle::Unusable(format!("{cause}; {next_step}")));
+        return Err(unusable(state, row, failure));
     }
     check_volumes(state, row).map_err(FailoverObstacle::Unusable)?;
     check_node(view, row).map_err(FailoverObstacle::Unusable)
 }
 
+fn unusable(state: &State, row: &Standby, failure: &StandbyFailure) -> FailoverObstacle {
+    let primary = node_name(state, row.primary);
+    let (cause, next_step) = failure.describe(&primary, &node_name(state, row.node));
+    FailoverObstacle::Unusable(format!("{cause}; {next_step}"))
+}
+
 /// Returns what the managers do about the row's primary. The leader acts on the same value.
 #[must_use]
 pub fn failover(view: ClusterView<'_>, row: &Standby) -> Failover {
-    if row.promotion.is_some() {
+    if let Some(promotion) = row.promotion {
+        // The node tries again with each order, so the promotion continues once the cause is gone.
+        if let Some((report, _)) = view.liveness.copy_report(row)
+            && report.sealed != Some(promotion.version)
+            && let Some(failure @ (StandbyFailure::DiskFull | StandbyFailure::DiskMissing)) =
+                &report.failure
+        {
+            return Failover::Blocked(unusable(view.state, row, failure));
+        }
         return Failover::Underway;
     }
     if !is_lost(view, row) {
