@@ -274,6 +274,22 @@ fn after_a_failed_last_round_the_host_shuts_down_with_its_volumes() {
 }
 
 #[test]
+fn a_move_that_has_failed_before_a_shutdown_does_not_replace_its_attempt() {
+    let (mut cluster, standby) = shop(MANUAL);
+    cluster.does_last_round_fail = true;
+    let stack = cluster.world.state.stack("shop").expect("the stack");
+    let begin = stack_moves::begin(view(&cluster.world), stack, standby.node);
+    cluster.commit(Command::Stack(begin.expect("a move")));
+    cluster.run(10);
+    cluster.assert_home(standby.primary);
+
+    cluster.does_last_round_fail = false;
+    cluster.world.set_shutting_down(standby.primary, true);
+    cluster.run(10);
+    cluster.assert_home(standby.node);
+}
+
+#[test]
 fn a_project_fails_over_after_its_fence_and_gets_a_new_standby() {
     let mut cluster = Cluster::new(2);
     cluster.set_max_loss(Some(Duration::from_mins(2)));

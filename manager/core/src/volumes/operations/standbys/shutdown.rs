@@ -95,9 +95,14 @@ fn handover(view: ClusterView<'_>, row: &Standby) -> Option<Handover> {
     if !is_due {
         return None;
     }
+    // A node changes its description when its shutdown begins. Moves from before that do not count as its attempt.
+    let shutdown_at = state.node(row.primary)?.updated_at;
     let has_failed = recent_moves(view, row.primary).any(|operation| {
         let mut names = row.volumes.keys();
-        operation.failure.is_some() && names.any(|name| operation.spec.has_volume(name))
+        operation.failure.is_some()
+            && operation.spec.target() == Some(row.node)
+            && operation.started_at >= shutdown_at
+            && names.any(|name| operation.spec.has_volume(name))
     });
     if has_failed {
         return None;
