@@ -131,8 +131,15 @@ impl Standbys {
             || !self.host.volumes.copies.ids().is_empty()
     }
 
-    /// Carries out the leader's orders, and returns the report. Both are JSON.
+    /// Carries out the leader's orders, and returns the report. Both are JSON. A leader that has no orders yet sends
+    /// nothing, and gets only the report.
     pub(super) async fn follow(&self, json: &[u8]) -> Result<Vec<u8>> {
+        if json.is_empty() {
+            let store = self.store.lock().await;
+            let report = self.report(store.stored(), None);
+            return serde_json::to_vec(&report)
+                .map_err(|error| ExecutorError::Failed(error.to_string()));
+        }
         let orders: StandbyOrders = serde_json::from_slice(json).map_err(|_unknown| {
             ExecutorError::Rejected("its muster is too old for this; upgrade it".to_owned())
         })?;

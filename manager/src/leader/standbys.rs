@@ -159,16 +159,14 @@ impl StandbyKeeper {
             let Some(session) = self.sessions.volumes_of(node) else {
                 continue;
             };
-            let Some(orders) = self.replica.read(|state| filled_orders(state, node)) else {
-                continue;
-            };
+            let orders = self.replica.read(|state| filled_orders(state, node));
             let leases = self.leases.clone();
             let requested_at = self.clock.now();
             // A promotion waits for the time between a node's loss and a report, which must not include a jump.
             self.leases.tick(requested_at);
             open.nodes.insert(node);
             open.tasks.spawn(platform::inherit(async move {
-                match exchange(&session, &orders).await {
+                match exchange(&session, orders.as_ref()).await {
                     Ok(report) => leases.note_standby(node, report, requested_at),
                     Err(error) => tracing::debug!(%node, error, "the node's standbys are unknown"),
                 }
@@ -196,8 +194,15 @@ fn filled_orders(state: &State, node: NodeId) -> Option<StandbyOrders> {
     Some(orders)
 }
 
-async fn exchange(session: &NodeVolumes, orders: &StandbyOrders) -> Result<StandbyReport, String> {
-    let json = serde_json::to_vec(orders).map_err(|error| error.to_string())?;
+/// Without orders, the node only reports. A recovered cluster thus shows its copies at once.
+async fn exchange(
+    session: &NodeVolumes,
+    orders: Option<&StandbyOrders>,
+) -> Result<StandbyReport, String> {
+    let json = match orders {
+        Some(orders) => serde_json::to_vec(orders).map_err(|error| error.to_string())?,
+        None => Vec::new(),
+    };
     let response = session.exchange(Request::Standby(json)).await?;
     if let Some(error) = response.error {
         return Err(error);

@@ -441,7 +441,7 @@ impl LossCause {
                 "keep backups in a store outside of these nodes; `muster backup-store ls` shows the stores".to_owned()
             }
             Self::StandbyWithoutQuorum(_) => {
-                "after such a loss, follow the steps for two hosts in docs/host-failure.md".to_owned()
+                "after such a loss, follow the steps in docs/runbook/two-hosts.md".to_owned()
             }
             Self::NoLeader
             | Self::Failover(_)

@@ -572,6 +572,8 @@ fn a_recovered_cluster_keeps_the_copy_but_does_not_rely_on_the_fence() {
     );
     let rejected = promote(&mut cluster, true);
     assert!(matches!(rejected, Err(PromotionError::Unusable(_))));
+    let restore = standbys::check_replacement(view(&cluster.world), "data");
+    assert!(matches!(restore, Err(PromotionError::DiscardsCopy { .. })));
 
     let orders = |cluster: &Cluster| standby_orders::of_node(&cluster.world.state, standby.node);
     assert_eq!(orders(&cluster), None);

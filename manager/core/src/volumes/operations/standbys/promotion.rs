@@ -14,7 +14,6 @@ use muster_types::{
     show,
     standby::{LostPeriod, Promotion, PromotionCause, Standby, StandbyFailure, lease_span},
     time::Timestamp,
-    waiting::VolumeObstacle,
 };
 
 use crate::{
@@ -207,12 +206,13 @@ fn check_volumes(state: &State, row: &Standby) -> Result<(), String> {
         let operation = operation.spec.noun().to_owned();
         return Err(OperationError::Busy { name, operation }.to_string());
     }
+    if state.volumes().is_unconfirmed() {
+        return Err(
+            "the recovered cluster gives its nodes 20 seconds to report their volumes; try again then".to_owned(),
+        );
+    }
     for volume in standbys::current_volumes(state, row) {
-        let unconfirmed = state
-            .volumes()
-            .is_unconfirmed()
-            .then_some(VolumeObstacle::Unconfirmed);
-        if let Some(obstacle) = unconfirmed.or_else(|| volumes::unknown_generation(state, volume)) {
+        if let Some(obstacle) = volumes::unknown_generation(state, volume) {
             return Err(obstacle.describe(&volume.name));
         }
     }
@@ -458,7 +458,7 @@ pub fn check_replacement(view: ClusterView<'_>, name: &str) -> Result<(), Promot
         standbys::current_volumes(state, row).all(|volume| state.volumes().is_missing(volume));
     let is_usable = (is_lost(view, row) || has_lost_all)
         && view.liveness.of(row.node) == NodeState::Ready
-        && check_volumes(state, row).is_ok()
+        && (state.volumes().is_unconfirmed() || check_volumes(state, row).is_ok())
         && check_node(view, row).is_ok();
     if is_usable && let Some(error) = primary_lacks_data(view, row) {
         return Err(error);
