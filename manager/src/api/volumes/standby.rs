@@ -8,7 +8,7 @@ use muster_core::{
     volumes::{node_name, operations::standbys},
 };
 use muster_proto::v1;
-use muster_types::standby::Standby;
+use muster_types::{show::shell_word, standby::Standby};
 use tonic::Status;
 
 use super::{VolumesApi, check_exists, volume_name};
@@ -53,6 +53,9 @@ impl VolumesApi {
             for volume in volumes {
                 let standby = state.standbys().of_volume(&volume.name);
                 volume.standby = standby.map(|standby| show(view, standby, &volume.name));
+                if let Some(problem) = problem_with_copy(volume) {
+                    volume.problem = problem;
+                }
                 let lost = state.standbys().lost_period(&volume.name);
                 volume.lost_period = lost.map(|lost| v1::LostPeriod {
                     node_name: node_name(state, lost.node),
@@ -103,6 +106,22 @@ fn show(view: ClusterView<'_>, standby: &Standby, name: &str) -> v1::StandbyStat
         status.fence_remaining_ms = standbys::fence_remaining(view, standby).map(millis);
     }
     status
+}
+
+/// Returns the problem of a volume whose node is lost and whose copy can take its place. The usual one advises a
+/// restore or a reset, which would give up more data.
+fn problem_with_copy(volume: &v1::Volume) -> Option<String> {
+    let standby = volume.standby.as_ref()?;
+    (standby.can_promote && !volume.problem.is_empty()).then(|| {
+        format!(
+            "volume {} is on node {}, which is lost; bring that host back, or continue on the standby copy on node {} \
+             with `muster volume promote {}`",
+            volume.name,
+            volume.node_name,
+            standby.node_name,
+            shell_word(&volume.name)
+        )
+    })
 }
 
 /// The failure of the node with the copy comes first, because the primary then only sees a closed connection.

@@ -36,8 +36,8 @@ pub(super) fn missed_writes(
 ) -> (String, String) {
     let reason = match lost_period {
         Some((from, until)) => format!(
-            "it continued on its standby copy without any writes between {from} and {until}, which node {node} keeps \
-             as former data"
+            "its promoted standby copy lacks the writes between {from} and {until}, which node {node} keeps as former \
+             data"
         ),
         None => format!(
             "node {node} was away while it got other data, and has former data with writes that exist nowhere else"

@@ -74,7 +74,7 @@ impl PromotionPlan {
         let standby = match &volume.standby {
             Some(standby) if standby.can_promote || standby.is_promoting => standby,
             Some(standby) => return Err(Error::Failed(one_line(&standby.promotion_obstacle))),
-            None => return Err(Error::Failed(without_standby(volume))),
+            None => return Err(Error::Failed(without_standby(volume, volumes))),
         };
         let stack = volume.labels.get(STACK_LABEL);
         let mut left_out = Vec::new();
@@ -137,9 +137,22 @@ impl PromotionPlan {
 }
 
 /// Says what to do about a volume that has no standby.
-fn without_standby(volume: &v1::Volume) -> String {
+fn without_standby(volume: &v1::Volume, volumes: &[v1::Volume]) -> String {
     let name = &volume.name;
-    let next_step = if matches!(volume.state(), State::NodeDown | State::NodeRemoved) {
+    let stack = volume.labels.get(STACK_LABEL);
+    let copied = volumes.iter().find(|other| {
+        other.standby.is_some()
+            && other.node_id == volume.node_id
+            && stack.is_some()
+            && other.labels.get(STACK_LABEL) == stack
+    });
+    let next_step = if let Some(copied) = copied {
+        format!(
+            "promote the copy of its stack with `muster volume promote {}`, after which a volume with \
+             `standby: false` starts empty",
+            shell_word(&copied.name)
+        )
+    } else if matches!(volume.state(), State::NodeDown | State::NodeRemoved) {
         format!(
             "start host {}, or restore a backup with `muster volume restore {}`",
             volume.node_name,

@@ -272,6 +272,21 @@ fn a_promotion_fails_if_the_host_returns_first() {
 }
 
 #[test]
+fn a_volume_that_the_copy_leaves_out_points_to_one_in_the_copy() {
+    let listing = vec![
+        volume("db", State::NodeDown, Some(current_copy())),
+        volume("cache", State::NodeDown, None),
+    ];
+    let ran = run(with_listings(vec![listing]), "volume promote --yes cache");
+    assert!(
+        ran.stderr.contains("`muster volume promote db`"),
+        "{}",
+        ran.stderr
+    );
+    assert_eq!(ran.world.promotions, []);
+}
+
+#[test]
 fn a_volume_that_cannot_be_promoted_gets_the_next_step() {
     let blocked = v1::StandbyStatus {
         promotion_obstacle: "node host2 is down; start that host".to_owned(),
