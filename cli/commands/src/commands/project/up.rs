@@ -9,7 +9,7 @@ use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
 use clap::ValueEnum;
 use muster_compose::{Findings, Project, Stack, build, stack::service_name};
 use muster_proto::v1;
-use muster_types::{mount::Mount, stack::owner};
+use muster_types::{mount::Mount, show, stack::owner};
 
 use super::{
     ClusterView, ProjectFlags, addresses, included_names, mounts, networks, one_off,
@@ -171,6 +171,9 @@ pub(super) async fn deploy(
     let (mut review, warnings) = takeover::check(&stack, &cluster, has_chosen_name);
     let obstacles = &mut review.obstacles;
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
+    if !obstacles.is_empty() && !cluster.project.silent_nodes.is_empty() {
+        obstacles.extend(standby_advice(&cluster, &daemon).await?);
+    }
     obstacles.extend(included_names::check_up(&project, &stack, &cluster, &daemon).await?);
     // Each of those obstacles may be the reason why a volume is missing.
     if obstacles.is_empty() {
@@ -257,6 +260,28 @@ fn has_inactive_service(project: &Project, cluster: &ClusterView) -> bool {
         .keys()
         .map(|key| service_name(&project.compose_name, key));
     inactive_names.any(|name| cluster.service(&name).is_some())
+}
+
+/// Returns the way to the project's data if its node is lost, and a standby has a copy of it.
+async fn standby_advice(cluster: &ClusterView, daemon: &Daemon) -> Result<Option<String>, Error> {
+    let volumes = cluster.project.volumes.iter();
+    let names: Vec<String> = volumes.map(|volume| volume.name.clone()).collect();
+    if names.is_empty() {
+        return Ok(None);
+    }
+    for volume in daemon.list_volumes(names, false).await? {
+        if let Some(standby) = volume.standby.filter(|standby| standby.can_promote) {
+            return Ok(Some(format!(
+                "volume {} is on a node that is down, and node {} has a standby copy; continue on it with \
+                 `muster volume promote {}`, and then repeat this command with --assume-empty, which leaves that \
+                 data as it is",
+                volume.name,
+                standby.node_name,
+                show::shell_word(&volume.name)
+            )));
+        }
+    }
+    Ok(None)
 }
 
 /// Queries what the cluster has of the project in the directory `dir`.
