@@ -22,7 +22,7 @@ use muster_types::{
     volume::{Marker, Pinning, Volume},
 };
 
-use super::{has_slot_volumes, of_service};
+use super::{distinct_slots, has_slot_volumes, of_service, of_slot};
 use crate::state::{OperationKind, State, VolumeOperation};
 
 /// The volumes with data that a stack has on one node, and of which it wants a copy.
@@ -236,6 +236,43 @@ pub fn uncopied(state: &State, standby: &Standby) -> UncopiedVolumes {
         }
     }
     uncopied
+}
+
+/// Returns a service of the standby's stack that needs a copied volume together with one that a failover would leave on
+/// the primary, and the name of that volume. Its task could run on neither node afterwards.
+pub(crate) fn split_service<'a>(
+    state: &'a State,
+    standby: &Standby,
+) -> Option<(&'a Service, &'a str)> {
+    let disposable = uncopied(state, standby).disposable;
+    let follows = |name: &str| {
+        let other = state.standbys().of_volume(name);
+        disposable.iter().any(|own| own == name)
+            || other.is_some_and(|other| {
+                other.id == standby.id
+                    || other.node == standby.node && other.settings.max_loss.is_some()
+            })
+    };
+    for service in state.services() {
+        let is_of_stack = stack_of(&service.spec) == Some(standby.stack.as_str());
+        if !is_of_stack || service.spec.mode.is_job() || has_members(state, service) {
+            continue;
+        }
+        for slot in distinct_slots(service) {
+            let names: Vec<&str> = of_slot(state, service, &service.template, slot)
+                .filter(|mounted| mounted.pinning != Pinning::Never)
+                .filter_map(|mounted| state.volumes().get(&mounted.name))
+                .filter(|volume| volume.node == Some(standby.primary))
+                .map(|volume| volume.name.as_str())
+                .collect();
+            if names.iter().any(|name| standby.volumes.contains_key(*name))
+                && let Some(name) = names.iter().copied().find(|name| !follows(name))
+            {
+                return Some((service, name));
+            }
+        }
+    }
+    None
 }
 
 /// Returns the names of all volumes that go to the standby's node when its primary leaves on purpose.

@@ -421,6 +421,25 @@ fn a_node_that_cannot_start_the_tasks_gets_no_failover() {
 }
 
 #[test]
+fn a_failover_does_not_separate_the_volumes_of_a_task() {
+    let mut cluster = Cluster::new(3);
+    // The first member writes to `etcd-1`, so no standby copies that volume.
+    let lines = [
+        "etcd replicas=2 pinned=etcd-#",
+        "db pinned=data pinned=etcd-1 after=etcd",
+    ];
+    cluster.up(&lines, AUTOMATIC);
+    let standby = cluster.standby();
+    assert_eq!(copied(&standby), ["data"]);
+    cluster.cut_power(standby.primary);
+    cluster.run(30);
+    let Failover::Blocked(FailoverObstacle::Unusable(text)) = failover(&cluster) else {
+        panic!("{:?}", failover(&cluster));
+    };
+    assert!(text.contains("also needs volume etcd-1"), "{text}");
+}
+
+#[test]
 fn without_a_committed_round_nothing_is_promoted() {
     let mut cluster = Cluster::new(3);
     cluster.do_rounds_fail = true;

@@ -283,6 +283,14 @@ pub fn check_failover(view: ClusterView<'_>, row: &Standby) -> Result<(), Failov
     if let Some(name) = standbys::uncopied(state, row).lacking.pop() {
         return Err(FailoverObstacle::LacksVolume(name));
     }
+    if let Some((service, name)) = standbys::split_service(state, row) {
+        return Err(FailoverObstacle::Unusable(format!(
+            "service {} also needs volume {name}, which has no copy that fails over to node {}; keep that data in a \
+             plain volume of this stack, or remove the mount",
+            service.spec.name,
+            node_name(state, row.node)
+        )));
+    }
     if let Some(failure) = preparation_failure(view, row) {
         return Err(unusable(state, row, failure));
     }
