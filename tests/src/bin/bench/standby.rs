@@ -424,12 +424,14 @@ impl<'a> Bench<'a> {
         let hosts = [("primary", primary), ("standby", standby)];
         let before = hosts.map(|(_, host)| self.cpu_seconds(host));
         let began = Instant::now();
-        let ages = self.sample_ages();
+        // Reading the copy's age would make the daemon measure the volume's size.
+        thread::sleep(Duration::from_secs(self.options.seconds));
         for ((role, host), before) in hosts.into_iter().zip(before) {
             let share = (self.cpu_seconds(host) - before) / began.elapsed().as_secs_f64();
             println!("  the idle {role}: {:.1} % of a core", 100.0 * share);
         }
-        println!("  age of the copy: {}", distribution(&ages, "s"));
+        let age = self.age().context("no copy")?;
+        println!("  age of the copy: {age:.1} s");
         Ok(())
     }
 
