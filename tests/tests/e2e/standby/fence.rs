@@ -90,5 +90,6 @@ fn a_state_from_before_a_promotion_does_not_thaw_the_old_primary() {
         cluster.sh(&format!("muster volume adopt {volume} --node {name}"));
     }
     assert_eq!(project.continues_on(standby, task), Loss::default());
-    assert_eq!(project.wait_copy(), primary);
+    // The restored manager is a new node that takes tasks, so either of the other hosts can get the copy.
+    assert_ne!(project.wait_copy(), standby);
 }
