@@ -20,7 +20,7 @@ use muster_types::{
         settings::RoutingSettings,
         table::{LabelRemark, Middleware, RouteRule, RoutedService},
     },
-    service::{STACK_LABEL, ServiceSpec},
+    service::{STACK_LABEL, Service, ServiceSpec},
 };
 
 use crate::{
@@ -255,6 +255,21 @@ pub(crate) fn authenticators(state: &State) -> BTreeSet<String> {
         .chain(of_labels.authenticators())
         .map(|auth| auth.service.clone())
         .collect()
+}
+
+/// Returns the names by which clients know the service: its routes, or its own name if it only publishes ports.
+/// `routed` is its entry in the table of routes.
+#[must_use]
+pub fn sites(service: &Service, routed: Option<&RoutedService>) -> BTreeSet<String> {
+    let rules = routed.into_iter().flat_map(|routed| &routed.rules);
+    let mut sites: BTreeSet<_> = rules
+        .filter(|rule| rule.port != 0)
+        .map(RouteRule::name)
+        .collect();
+    if sites.is_empty() && !service.spec.endpoint.ports.is_empty() {
+        sites.insert(service.spec.name.clone());
+    }
+    sites
 }
 
 /// Returns the problem of a closed rule.

@@ -13,6 +13,7 @@
 //! Deliberately absent: Compose files, registries, and the content of secrets.
 
 mod conflict;
+pub mod dependencies;
 mod driver;
 pub mod home_notes;
 mod limits;

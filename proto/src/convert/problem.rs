@@ -155,6 +155,8 @@ causes! {
     RouteClosed { route, detail }
     RouteExposed { route, detail }
     RouteRefused { route, detail }
+    RouteFailing { route, errors, requests, is_after_update }
+    PortRefused { detail, is_after_update }
     RoutePortClosed { port, nodes }
     WebhookFailed { webhook, detail }
     RunFailed { detail }
@@ -184,6 +186,7 @@ impl From<&Problem> for v1::Problem {
             since: domain.since.map(Timestamp::millis),
             caused_by: domain.caused_by.clone(),
             offline: domain.offline.clone(),
+            impaired: domain.impaired.clone(),
             backup_at: match domain.backup {
                 LastBackup::Unknown => None,
                 LastBackup::None => Some(0),
@@ -208,6 +211,7 @@ impl TryFrom<v1::Problem> for Problem {
             since: since.transpose()?,
             caused_by: wire.caused_by.clone(),
             offline: wire.offline.clone(),
+            impaired: wire.impaired.clone(),
             backup: match wire.backup_at {
                 None => LastBackup::Unknown,
                 Some(0) => LastBackup::None,

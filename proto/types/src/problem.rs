@@ -8,11 +8,13 @@ mod display;
 mod incident;
 mod kind;
 mod protection;
+mod site;
 mod standby;
 mod text;
 
 pub use self::{
     incident::Incident,
+    site::SiteState,
     standby::{StandbyGap, StandbyObstacle},
 };
 use crate::{endpoint::ClosedPort, time::Timestamp};
@@ -29,6 +31,8 @@ pub struct Problem {
     pub caused_by: Option<String>,
     /// The routes that it takes offline, or the subject's name if that has none.
     pub offline: Vec<String>,
+    /// The sites that still respond, and suffer from it: their responses are errors, or they depend on the subject.
+    pub impaired: Vec<String>,
     pub backup: LastBackup,
 }
 
@@ -336,6 +340,20 @@ pub enum ProblemCause {
         route: String,
         detail: String,
     },
+    /// Most of the route's recent responses were errors.
+    RouteFailing {
+        route: String,
+        errors: u64,
+        requests: u64,
+        /// The service was updated a short time before, and can be rolled back.
+        is_after_update: bool,
+    },
+    /// No ready task listens at any of the service's published TCP ports. `detail` names them.
+    PortRefused {
+        detail: String,
+        /// The service was updated a short time before, and can be rolled back.
+        is_after_update: bool,
+    },
     /// The route is public, although its entry point in `detail` may have been private.
     RouteExposed {
         route: String,
@@ -427,6 +445,7 @@ impl Problem {
             cause,
             caused_by: None,
             offline: Vec::new(),
+            impaired: Vec::new(),
             backup: LastBackup::Unknown,
         }
     }
@@ -520,6 +539,8 @@ impl ProblemCause {
             | Self::RouteClosed { .. }
             | Self::RouteExposed { .. }
             | Self::RouteRefused { .. }
+            | Self::RouteFailing { .. }
+            | Self::PortRefused { .. }
             | Self::AcmeNotConfigured { .. }
             | Self::WildcardNotCertified { .. }
             | Self::ZoneInherited { .. }

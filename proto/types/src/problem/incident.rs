@@ -131,6 +131,7 @@ impl Problem {
         | Cause::OrderFailed { route: part, .. }
         | Cause::OwnCertificateExpires { route: part, .. }
         | Cause::RouteClosed { route: part, .. }
+        | Cause::RouteFailing { route: part, .. }
         | Cause::ZoneInherited { route: part }
         | Cause::AddressNotUpdated { route: part, .. }
         | Cause::AddressConflict { route: part, .. }
@@ -197,6 +198,10 @@ impl Problem {
                 format!("{subject} is not ready")
             }
             Cause::RouteRefused { .. } => format!("a route of {subject} does not reach its server"),
+            Cause::RouteFailing { .. } => format!("{subject} responds with errors"),
+            Cause::PortRefused { .. } => {
+                format!("{subject} listens at none of its published ports")
+            }
             Cause::WebhookFailed { webhook, .. } => format!("webhook {webhook} fails"),
             Cause::QuorumAtRisk { .. } => "the cluster stops if another manager fails".to_owned(),
             Cause::BackupOverdue { store } => {

@@ -73,6 +73,8 @@ impl ProblemCause {
             Self::StoreInherited { .. } => "store-inherited",
             Self::RouteClosed { .. } => "route-closed",
             Self::RouteRefused { .. } => "route-refused",
+            Self::RouteFailing { .. } => "route-failing",
+            Self::PortRefused { .. } => "port-refused",
             Self::RouteExposed { .. } => "route-exposed",
             Self::RoutePortClosed { .. } => "route-port-closed",
             Self::AcmeNotConfigured { .. } => "acme-not-configured",

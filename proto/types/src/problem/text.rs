@@ -423,6 +423,14 @@ impl Problem {
                  health check if it starts slowly"
                     .to_owned(),
             ),
+            Cause::RouteFailing { route, errors, requests, .. } => (
+                format!("its route {route} has responded to {errors} of the last {requests} requests with an error"),
+                logs.to_string(),
+            ),
+            Cause::PortRefused { detail, .. } => (
+                with("it listens at none of its published ports", detail),
+                logs.to_string(),
+            ),
             Cause::RouteExposed { route, detail } => (
                 format!("its route {route} is public despite its entry point {detail}"),
                 "map each entry point with \
