@@ -4,6 +4,7 @@ mod process;
 
 use std::{
     fs::{self, File},
+    io::Write,
     net::Ipv4Addr,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
@@ -34,6 +35,8 @@ const DOCKER_FILES: [&str; 4] = [
     "/run/docker.pid",
 ];
 const DOCKER_SOCKET: &str = "/run/docker.sock";
+/// The file in a machine's directory that holds the offset of its wall clock.
+const CLOCK_OFFSET: &str = "clock-offset";
 
 /// What a machine starts at boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +109,7 @@ impl Machine {
             init: Mutex::new(None),
         };
         fs::create_dir(&machine.dir)?;
+        fs::write(machine.dir.join(CLOCK_OFFSET), 0_i64.to_ne_bytes())?;
         machine.wipe()?;
         Ok(machine)
     }
@@ -256,6 +260,21 @@ impl Machine {
     /// Discards all writes that have not reached the disk, and fails further ones until the next boot.
     pub fn fail_disk(&self) -> Result<()> {
         crate::ext4::shut_down(&self.path("/var/lib"), &self.dir.join("disk"))
+    }
+
+    /// Sets the wall clock of a machine with a [`Disk::Image`] to the real time plus `offset_seconds`. Running
+    /// processes see the jump at once, and the offset lasts through reboots. An offset of 0 corrects the clock.
+    pub fn set_clock(&self, offset_seconds: i64) -> Result<()> {
+        ensure!(
+            self.disk == Disk::Image,
+            "{} has no clock of its own",
+            self.name
+        );
+        // Processes have mapped the file, so it must not be truncated.
+        let mut file = File::options()
+            .write(true)
+            .open(self.dir.join(CLOCK_OFFSET))?;
+        Ok(file.write_all(&offset_seconds.to_ne_bytes())?)
     }
 
     /// Returns 0, which is no process, while the machine is off.

@@ -5,7 +5,8 @@ if [ -d "$HOME/disk" ]; then
     mount --bind "$HOME/disk" /var/lib
 else
     mount -o loop "$HOME/disk" /var/lib
-    truncate -s 8 /run/clock-offset
+    : >/run/clock-offset
+    mount --bind "$HOME/clock-offset" /run/clock-offset
     echo "$HOME/../clock.so" >/etc/ld.so.preload
 fi
 

@@ -1,6 +1,6 @@
 //! Standbys that cannot work. Each is reported, and the primary runs on.
 
-use std::{fs::File, io::Write, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use muster_lab::{
     ledger::Loss,
@@ -18,14 +18,6 @@ use super::{AUTOMATIC, PROBLEM_KINDS, Project, VOLUME, boot};
 const STRICT: &str = "{standby: {max_loss: 40s, after: 20s, every: 1s, max_pause: 5s}}";
 const WRITE: &str = "muster exec shop_app dd if=/dev/urandom bs=1M";
 const MOMENT: Duration = Duration::from_secs(2);
-
-fn set_clock(cluster: &MachineCluster, host: usize, offset_seconds: i64) {
-    // Processes have mapped the file, so it must not be truncated.
-    let path = cluster.machines[host].path("/run/clock-offset");
-    let mut file = File::options().write(true).open(path).expect("a clock");
-    file.write_all(&offset_seconds.to_ne_bytes())
-        .expect("a clock");
-}
 
 #[muster_lab::test(full(embedded), lease = 5, minutes = 10)]
 fn a_standby_that_is_absent_full_stalled_or_gone_never_harms_the_primary() {
@@ -55,7 +47,9 @@ fn a_standby_that_is_absent_full_stalled_or_gone_never_harms_the_primary() {
 
     project.cluster.note("== a wrong clock");
     for hours in [4, -4, 0] {
-        set_clock(&project.cluster, STANDBY, hours * 3_600);
+        project.cluster.machines[STANDBY]
+            .set_clock(hours * 3_600)
+            .expect("a clock");
         project.wait_copy();
     }
 
