@@ -14,6 +14,7 @@ pub mod knot;
 pub mod laptop;
 pub mod ledger;
 pub mod machines;
+pub mod next_steps;
 pub mod registry;
 pub mod released;
 pub mod routes;

@@ -37,6 +37,7 @@ pub mod mount;
 pub mod name;
 mod named_enum;
 pub mod network;
+pub mod next_step;
 pub mod node;
 pub mod observation;
 pub mod obstacles;
