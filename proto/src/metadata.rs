@@ -8,6 +8,9 @@ pub const REQUEST_ID_METADATA: &str = "muster-request-id";
 /// reject a call.
 pub const LEADER_METADATA: &str = "muster-leader";
 
+/// Metadata of the rejection of a cloned host's session: the address of the host that is the node.
+pub const ORIGINAL_METADATA: &str = "muster-original";
+
 /// Metadata of a rejection for lack of a leader, if a majority of the managers responds.
 pub const ELECTING_METADATA: &str = "muster-electing";
 

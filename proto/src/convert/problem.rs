@@ -93,6 +93,7 @@ causes! {
     RootRotationBlocked { nodes }
     NodeDown {}
     NodeUnknown {}
+    NodeCloned { nodes }
     NodeUnreachable { nodes, detail }
     MemoryLow { detail }
     HostLossRisk { nodes, detail }

@@ -95,6 +95,10 @@ pub enum ProblemCause {
     },
     /// The leader has not seen the node since its election.
     NodeUnknown,
+    /// The hosts at these IP addresses began with a copy of the node's data directory. They run nothing.
+    NodeCloned {
+        nodes: Vec<String>,
+    },
     /// These nodes cannot connect to it. The detail names the path.
     NodeUnreachable {
         nodes: Vec<String>,
@@ -481,6 +485,7 @@ impl ProblemCause {
             | Self::ReplicasMissing { tasks, .. } => tasks,
             Self::RootRotationBlocked { nodes }
             | Self::NodeUnreachable { nodes, .. }
+            | Self::NodeCloned { nodes }
             | Self::HostLossRisk { nodes, .. }
             | Self::LogSinkFailed { nodes, .. }
             | Self::LogsDropped { nodes, .. }

@@ -15,6 +15,7 @@ impl ProblemCause {
             Self::NetworksUnavailable { .. } => "networks-unavailable",
             Self::NodeDegraded { .. } => "node-degraded",
             Self::NodeUnknown => "node-unknown",
+            Self::NodeCloned { .. } => "node-cloned",
             Self::NodeUnreachable { .. } => "node-unreachable",
             Self::MemoryLow { .. } => "memory-low",
             Self::HostLossRisk { .. } => "host-loss-risk",

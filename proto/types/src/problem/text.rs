@@ -66,6 +66,12 @@ impl Problem {
                     .to_owned(),
                 "repeat `muster status` in a moment".to_owned(),
             ),
+            Cause::NodeCloned { .. } => (
+                format!("a clone of its host, at {affected}, has its identity and runs nothing"),
+                "make the clone a new node with the command that `muster join-token worker` prints, \
+                 or run `muster leave` on the clone"
+                    .to_owned(),
+            ),
             Cause::NodeUnreachable { detail, .. } => (
                 format!("{affected} cannot connect to it {detail}"),
                 format!("check its address and the firewalls, and {}", doctor()),
