@@ -293,6 +293,7 @@ const CORE_LAYERS: &[&str] = &[
     "stacks::release",
     "admission::change",
     "admission",
+    "cluster::audit",
     "cluster::events",
     "cluster::problems",
     "apply",

@@ -2,6 +2,7 @@
 //! reports to users.
 
 pub mod access;
+pub mod audit;
 pub mod drain;
 pub mod events;
 pub mod host_loss;

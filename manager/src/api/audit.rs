@@ -266,11 +266,7 @@ impl Audit for Auditor {
                 None => unreachable_managers.push(name),
             }
         }
-        let by_id: BTreeMap<_, _> = records
-            .into_iter()
-            .map(|record| (record.id.clone(), record))
-            .collect();
-        let mut records: Vec<_> = by_id.into_values().collect();
+        let mut records = one_for_each_call(records);
         records.sort_by_key(|record| (record.at, record.index));
         records.drain(..records.len().saturating_sub(limit));
         Ok(Response::new(v1::ListAuditResponse {
@@ -308,5 +304,54 @@ impl Audit for Auditor {
             .await;
         }
         Ok(Response::new(v1::AccessChanged {}))
+    }
+}
+
+/// Joins the records of each call. Every manager has one for each of its commands.
+fn one_for_each_call(records: Vec<v1::AuditRecord>) -> Vec<v1::AuditRecord> {
+    let mut calls: BTreeMap<String, BTreeMap<u64, v1::AuditRecord>> = BTreeMap::new();
+    for record in records {
+        let commands = calls.entry(record.id.clone()).or_default();
+        // A manager of the previous release records fewer details.
+        let known = commands.get(&record.index);
+        if known.is_none_or(|known| known.detail.len() <= record.detail.len()) {
+            commands.insert(record.index, record);
+        }
+    }
+    let mut joined = Vec::new();
+    for commands in calls.into_values() {
+        let mut details: Vec<String> = Vec::new();
+        for record in commands.values() {
+            if !record.detail.is_empty() && !details.contains(&record.detail) {
+                details.push(record.detail.clone());
+            }
+        }
+        if let Some(last) = commands.into_values().next_back() {
+            let detail = details.join("; ");
+            joined.push(v1::AuditRecord { detail, ..last });
+        }
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_of_several_commands_has_one_record_with_all_changes() {
+        let record = |index, detail: &str| v1::AuditRecord {
+            id: "call".to_owned(),
+            index,
+            detail: detail.to_owned(),
+            ..v1::AuditRecord::default()
+        };
+        let role = record(4, "role worker -> manager");
+        let label = record(5, "label zone none -> a");
+        let records = vec![role.clone(), label, role, record(5, "")];
+        assert_eq!(
+            one_for_each_call(records),
+            [record(5, "role worker -> manager; label zone none -> a")]
+        );
     }
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use muster_core::{admission, command::Command, state::State};
 use muster_proto::v1;
-use muster_raft::replica::current_call;
 use muster_types::{cluster::ClusterSpec, validate, version::Version};
 use tonic::{Response, Status};
 
@@ -101,7 +100,6 @@ impl ClusterApi {
                     must_survive.unwrap_or(current.must_survive_host_loss);
                 spec.are_backups_optional =
                     are_backups_optional.unwrap_or(current.are_backups_optional);
-                current_call::describe(changed_settings(&current, &spec));
                 let version = Version(request.version);
                 self.handle
                     .propose(
@@ -125,31 +123,4 @@ impl ClusterApi {
             .read(|state| listing::cluster(state, &down))
             .map(Response::new)
     }
-}
-
-fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
-    macro_rules! changed {
-        ($($field:ident),*) => {{
-            // A new setting does not compile until it is named here.
-            let ClusterSpec { $($field,)* as_written: _ } = after;
-            [$((before.$field != *$field).then_some(stringify!($field)),)*]
-        }};
-    }
-    let names = changed!(
-        task_history_limit,
-        heartbeat,
-        lease,
-        keep_for,
-        default_memory_limit_bytes,
-        default_pids_limit,
-        certificate_validity,
-        auto_rebalance,
-        address_pool,
-        required,
-        must_survive_host_loss,
-        are_backups_optional,
-        standby_max_loss,
-        no_new_privileges
-    );
-    names.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

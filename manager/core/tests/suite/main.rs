@@ -3,6 +3,7 @@
 
 mod absences;
 mod agents;
+mod audit;
 mod erring_operator;
 mod events;
 mod host_loss;

@@ -13,6 +13,7 @@ use std::{
 use muster_ca::ClusterKey;
 use muster_core::{
     apply::{TouchedObjects, apply_with_events},
+    cluster::audit::AuditedRows,
     formats::LOG_FORMAT,
     state::{CommandOutcome, LogPosition, State},
 };
@@ -161,6 +162,10 @@ pub(crate) fn apply_batch(
         let is_repeated = entry
             .request
             .is_some_and(|id| state.first_outcome(id).is_some());
+        let audited = entry
+            .call
+            .as_ref()
+            .and_then(|_| AuditedRows::before(state, &entry.command));
         let (outcome, more) = apply_with_events(state, position, entry, &mut happened);
         if !is_repeated {
             // The event of a new leader is not the caller's.
@@ -169,7 +174,7 @@ pub(crate) fn apply_batch(
                     .first()
                     .is_some_and(|event| event.action == muster_types::event::Action::Lead),
             ));
-            attribution.note(state, entry, &outcome, &mut own);
+            attribution.note(state, entry, audited, &outcome, &mut own);
             happened.append(&mut own);
         }
         positioned.extend(events::of_command(state, happened));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_core::{
+    cluster::audit::AuditedRows,
     command::{Command, CommandEntry, StackCommand},
     state::{CommandOutcome, State},
 };
@@ -22,10 +23,12 @@ pub(crate) struct Attribution {
 }
 
 impl Attribution {
+    /// `audited` has the rows of a user's command, as they were before it.
     pub(crate) fn note(
         &mut self,
         state: &State,
         entry: &CommandEntry,
+        audited: Option<AuditedRows>,
         outcome: &CommandOutcome,
         events: &mut Vec<Event>,
     ) {
@@ -41,6 +44,13 @@ impl Attribution {
                 self.deployers
                     .retain(|stack, _| state.stack(stack).is_some());
                 self.deployers.insert(begin.stack.clone(), call.by.clone());
+            }
+            if let Some(rows) = audited {
+                let mut parts = rows.changes(state, &call.object);
+                if !call.detail.is_empty() {
+                    parts.insert(0, call.detail);
+                }
+                call.detail = parts.join("; ");
             }
             let action = match call.result {
                 AuditResult::Denied => Some(Action::Deny),
@@ -64,7 +74,7 @@ impl Attribution {
             self.log.append(AuditRecord {
                 at: state.stamped(),
                 index: state.applied().index,
-                call,
+                call: call.bounded(),
             });
         }
         for event in events {

@@ -155,7 +155,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             });
             verdict
         }),
-        Rpc::DeleteVolume => with!(|it: DeleteVolumeRequest| check.volume(&it.name)),
+        Rpc::DeleteVolume => with!(|it: DeleteVolumeRequest| removal(check, it)),
         Rpc::ListBackups => with!(|it: ListBackupsRequest| check.volume(&it.name)),
         Rpc::BackUpVolume => with!(|it: BackUpVolumeRequest| backup(check, it)),
         Rpc::BackUpVolumes => with!(|it: BackUpVolumesRequest| several_backups(check, it)),
@@ -202,13 +202,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         | Rpc::CloseSession => {}
 
         // These are for admins, and are only described.
-        Rpc::UpdateNode => with!(|it: UpdateNodeRequest| {
-            let availability = muster_types::node::Availability::try_from(it.availability());
-            check.call.detail = availability
-                .map(|it| format!("availability {it}"))
-                .unwrap_or_default();
-            check.node(&it.node)
-        }),
+        Rpc::UpdateNode => with!(|it: UpdateNodeRequest| check.node(&it.node)),
         Rpc::RemoveNode => with!(|it: RemoveNodeRequest| check.node(&it.node)),
         Rpc::StoreLogin => {
             with!(|it: StoreLoginRequest| check.name(&it.login.get_or_insert_default().registry))
@@ -275,44 +269,11 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             check.volume(if is_former { &it.former_of } else { &it.name })
         }),
         Rpc::Upload => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
-        Rpc::UpdateAccessSettings => with!(|it: AccessSettings| {
-            let changed = [
-                it.privileges
-                    .as_ref()
-                    .map(|list| format!("privileges {list}")),
-                it.allowed.as_ref().map(|_| "access-allow".to_owned()),
-                it.session_max_ms.map(|_| "session-max".to_owned()),
-                it.log_sink.as_ref().map(|_| "log-sink".to_owned()),
-                it.cluster_name.as_ref().map(|_| "name".to_owned()),
-            ];
-            check.call.detail = changed.into_iter().flatten().collect::<Vec<_>>().join(", ");
-            check.name("access")
-        }),
-        Rpc::CreateToken => with!(|it: CreateTokenRequest| {
-            check.call.detail = AccessRole::try_from(it.role())
-                .map(|role| format!("{role} {}", it.stacks.join(",")))
-                .unwrap_or_default();
-            check.name(&it.name)
-        }),
-        Rpc::UpdateGrants => with!(|it: UpdateGrantsRequest| {
-            let grants = it
-                .grants
-                .iter()
-                .filter_map(|grant| Grant::try_from(grant.clone()).ok())
-                .map(|grant| grant.to_string());
-            check.call.detail = it
-                .revoke
-                .then(|| "--revoke".to_owned())
-                .into_iter()
-                .chain(grants)
-                .collect::<Vec<_>>()
-                .join(" ");
-            check.stack(&it.stack)
-        }),
+        Rpc::UpdateAccessSettings => check.name("access")?,
+        Rpc::CreateToken => with!(|it: CreateTokenRequest| check.name(&it.name)),
+        Rpc::UpdateGrants => with!(|it: UpdateGrantsRequest| check.stack(&it.stack)),
         Rpc::AddWebhook => with!(|it: Webhook| check.name(&it.name)),
         Rpc::MuteWebhook => with!(|it: MuteWebhookRequest| {
-            check.call.detail =
-                muster_types::show::duration(std::time::Duration::from_millis(it.duration_ms));
             check.name(&muster_types::name::check_name(&it.name).unwrap_or_default())
         }),
         Rpc::RemoveToken | Rpc::ConfirmToken | Rpc::RemoveWebhook | Rpc::TestWebhook => {
@@ -373,6 +334,35 @@ fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
     } else {
         Ok(())
     }
+}
+
+/// Nodes remove the data, and the state may stay as it is. The record therefore says which data is meant.
+fn removal(check: &mut RequestCheck<'_>, request: &v1::DeleteVolumeRequest) -> Verdict {
+    check.volume(&request.name)?;
+    let fate = if request.now || request.only_unchanged {
+        "deleted for good"
+    } else {
+        "kept for recovery"
+    };
+    let place = match lookup::node(check.state, &request.node) {
+        Ok(node) if !request.node.is_empty() => {
+            format!(" on node {}", lookup::name(check.state, node))
+        }
+        Ok(_) | Err(_) => String::new(),
+    };
+    // Of a pinned volume, the handler removes one node's copy only if it is not the current one.
+    let is_pinned = check.state.volumes().get(&check.call.object).is_some();
+    let action = if request.only_unchanged {
+        "volume prune"
+    } else if request.only_former || (is_pinned && !request.node.is_empty()) {
+        "volume rm --former"
+    } else {
+        check.call.detail = format!("data{place} {fate}");
+        return Ok(());
+    };
+    action.clone_into(&mut check.call.action);
+    check.call.detail = format!("former data{place} {fate}");
+    Ok(())
 }
 
 fn verification(check: &mut RequestCheck<'_>, request: &v1::VerifyVolumeRequest) -> Verdict {
