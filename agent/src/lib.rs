@@ -8,6 +8,7 @@
 //! generated in each crate that polls it, so the daemon would compile most of the agent again.
 
 pub mod agent;
+pub mod challenge;
 pub mod clock;
 mod devices;
 pub mod dial;

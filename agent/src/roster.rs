@@ -66,6 +66,8 @@ pub(crate) struct Roster {
     context: Arc<Context>,
     orders: BTreeMap<TaskId, watch::Sender<TaskOrder>>,
     intake: Intake,
+    /// The tasks that the managers counted as running when the session began.
+    counted_as_running: BTreeSet<TaskId>,
     actors: JoinSet<TaskId>,
     routes: Routes,
     /// The ingress list that a restarted agent begins with.
@@ -86,8 +88,11 @@ pub(crate) struct Roster {
 pub(crate) struct RosterPanic(#[source] JoinError);
 
 /// Returns whether `new` says anything beyond `known`. Within a fence, the desired state only moves
-/// forward. Older fences are outdated. The template may change within a fence too, in settings that
-/// the container does not depend on. So may the conditions for its start.
+/// forward. The template may change within a fence too, in settings that the container does not depend
+/// on. So may the conditions for its start.
+///
+/// Deltas arrive in order, and each session begins with the leader's current state. A lower fence therefore
+/// comes from a state that has gone back, and the managers accept reports only with that fence.
 fn accepts(known: &Assignment, new: &Assignment) -> bool {
     let conditions = |of: &Assignment| {
         let flags = [of.awaits_volumes, of.awaits_writers, of.is_confined];
@@ -105,7 +110,7 @@ fn accepts(known: &Assignment, new: &Assignment) -> bool {
                     || conditions(new) != conditions(known)
                     || has_new_claim)
     };
-    new.fence > known.fence || new.fence == known.fence && is_newer()
+    new.fence != known.fence || is_newer()
 }
 
 impl Roster {
@@ -122,6 +127,7 @@ impl Roster {
             context,
             orders: BTreeMap::new(),
             intake: Intake::default(),
+            counted_as_running: BTreeSet::new(),
             actors: JoinSet::new(),
             routes: Routes::default(),
             kept_routes,
@@ -211,11 +217,15 @@ impl Roster {
             extent,
             assign,
             forget,
+            running,
             ingress,
             ingress_gone,
             networks,
             received_after,
         } = delta;
+        if extent == Extent::Complete {
+            self.counted_as_running = running;
+        }
         if let Some(list) = self.context.networks.apply(extent, networks) {
             self.kept_networks.set(list);
         }
@@ -320,6 +330,9 @@ impl Roster {
     /// A task whose record was lost may have a container. The actor must search for it before it
     /// decides anything.
     fn beginning_of(&self, task: TaskId) -> ActorOrigin {
+        if self.counted_as_running.contains(&task) {
+            return ActorOrigin::RunningWithoutRecord;
+        }
         let census = self.context.census.borrow();
         match census.as_deref() {
             Some(found) if found.iter().all(|found| found.task_id != task) => ActorOrigin::New,
@@ -440,6 +453,21 @@ mod tests {
         };
         let accepted = [&known, &confirmed, &shared].map(|new| accepts(&known, new));
         assert_eq!(accepted, [false, true, true]);
+    }
+
+    #[test]
+    fn a_state_that_went_back_may_assign_a_lower_fence_but_revives_no_task() {
+        let running = fixture::assignment(1);
+        let stopped = Assignment {
+            desired: DesiredState::Shutdown,
+            ..Assignment::clone(&running)
+        };
+        assert!(!accepts(&stopped, &running));
+        let reassigned = Assignment {
+            fence: muster_types::version::Fence(running.fence.0 - 1),
+            ..Assignment::clone(&running)
+        };
+        assert!(accepts(&running, &reassigned));
     }
 
     #[tokio::test(start_paused = true)]

@@ -55,6 +55,7 @@ pub struct Handle {
     pub(super) session_problem: watch::Receiver<Option<String>>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(super) calls: ManagerHints,
+    pub(super) original: watch::Receiver<Option<String>>,
     pub(super) networks: Networks,
     pub(super) shutdown: HostShutdown,
     pub(crate) parents: Arc<ParentCgroups>,
@@ -110,6 +111,7 @@ impl Handle {
             managers: managers.managers.subscribe(),
             removed: managers.removed.subscribe(),
             calls: managers.calls.clone(),
+            original: managers.original.subscribe(),
             networks,
             shutdown,
             parents,
@@ -169,6 +171,13 @@ impl Handle {
     #[must_use]
     pub fn session_problem(&self) -> Option<String> {
         self.session_problem.borrow().clone()
+    }
+
+    /// Returns the address of the host of which this one is a clone, once a manager has found that. The agent then
+    /// opens no more sessions.
+    #[must_use]
+    pub fn original(&self) -> watch::Receiver<Option<String>> {
+        self.original.clone()
     }
 
     /// Handles a call at this node's port, in which a manager announces the managers' addresses,

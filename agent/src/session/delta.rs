@@ -19,6 +19,8 @@ pub(crate) struct Delta {
     pub(crate) extent: Extent,
     pub(crate) assign: Vec<Assignment>,
     pub(crate) forget: Vec<TaskId>,
+    /// In a complete delta, the tasks that the managers count as running.
+    pub(crate) running: BTreeSet<TaskId>,
     pub(crate) ingress: Vec<IngressService>,
     pub(crate) ingress_gone: Vec<ServiceId>,
     pub(crate) networks: NetworkDelta,
@@ -89,6 +91,11 @@ impl Delta {
                 .iter()
                 .map(|text| id("forget", text))
                 .collect::<Result<_, _>>()?,
+            running: wire
+                .running
+                .iter()
+                .map(|text| id("running", text))
+                .collect::<Result<_, _>>()?,
             ingress: wire
                 .ingress
                 .into_iter()
@@ -142,6 +149,7 @@ mod tests {
             extent,
             assign: assign.iter().map(assigned).collect(),
             forget: forget.iter().copied().map(TaskId::from_bits).collect(),
+            running: BTreeSet::new(),
             ingress: assign.iter().copied().map(service).collect(),
             ingress_gone: forget.iter().copied().map(ServiceId::from_bits).collect(),
             networks: NetworkDelta::default(),

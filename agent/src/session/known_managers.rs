@@ -32,6 +32,8 @@ pub(crate) struct KnownManagers {
     pub(crate) managers: watch::Sender<Vec<String>>,
     pub(crate) removed: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) calls: ManagerHints,
+    /// The address of the host of which this one is a clone, once a manager has found that.
+    pub(crate) original: watch::Sender<Option<String>>,
 }
 
 impl KnownManagers {
@@ -44,6 +46,7 @@ impl KnownManagers {
             managers: watch::Sender::new(managers),
             removed: watch::Sender::new(removed.into_iter().collect()),
             calls: ManagerHints::new(known.clone()),
+            original: watch::Sender::new(None),
             known,
         }
     }

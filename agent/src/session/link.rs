@@ -112,6 +112,7 @@ impl<'a> SessionLink<'a> {
         let began = Instant::now();
         let lease = Duration::from_millis(welcome.lease_ms);
         sessions.outbox.rewind();
+        sessions.standbys.begin_session();
         sessions.directory.sink_readers.expect_setting();
         if !welcome.has_routes {
             sessions.routes.set(Arc::default());

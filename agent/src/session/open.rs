@@ -5,7 +5,7 @@ use std::{error::Error as _, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use muster_proto::{
-    metadata::LEADER_METADATA,
+    metadata::{LEADER_METADATA, ORIGINAL_METADATA},
     v1::{
         self,
         agent_message::{Hello, Message},
@@ -31,6 +31,7 @@ use tonic::{
 use tower::service_fn;
 
 use super::Sessions;
+use crate::challenge;
 
 /// Maximum time for the connection, and again for the welcome on it. Other managers are tried in
 /// the meantime. The time allows for a lost packet, and for an election, during which a manager
@@ -50,6 +51,8 @@ pub(super) struct SessionError {
     pub(super) by: ErrorOrigin,
     /// Manager to try instead.
     pub(super) leader: Option<String>,
+    /// This host is a clone of the one at this address.
+    pub(super) original: Option<String>,
 }
 
 /// Origin of a [`SessionError`].
@@ -66,6 +69,7 @@ impl From<String> for SessionError {
             why,
             by: ErrorOrigin::Node,
             leader: None,
+            original: None,
         }
     }
 }
@@ -78,11 +82,6 @@ impl From<&str> for SessionError {
 
 impl From<Status> for SessionError {
     fn from(status: Status) -> Self {
-        let leader = status
-            .metadata()
-            .get(LEADER_METADATA)
-            .and_then(|leader| leader.to_str().ok())
-            .map(str::to_owned);
         let by = if status.source().is_none() {
             ErrorOrigin::Manager
         } else {
@@ -91,9 +90,15 @@ impl From<Status> for SessionError {
         Self {
             why: status_message(&status),
             by,
-            leader,
+            leader: address_in(&status, LEADER_METADATA),
+            original: address_in(&status, ORIGINAL_METADATA),
         }
     }
+}
+
+fn address_in(status: &Status, key: &'static str) -> Option<String> {
+    let address = status.metadata().get(key)?.to_str().ok()?;
+    Some(address.to_owned())
 }
 
 pub(super) struct OpenSession {
@@ -156,6 +161,7 @@ async fn welcomed(
         advertise_addr: sessions.advertise_addr.clone(),
         reports_volumes: true,
         serves_routes: true,
+        challenge: challenge::issue(),
         is_shutting_down: sessions.shutdown.begun.is_cancelled(),
         closed_ports: closed_ports.borrow().iter().map(Into::into).collect(),
     };
@@ -207,9 +213,6 @@ impl Sessions {
                 "the manager was left behind when the cluster was recovered (its incarnation is {now}, this node has \
                  seen {seen}); run `muster leave --force` there and join it again"
             ));
-        }
-        if now > seen {
-            self.outbox.repeat_all();
         }
         self.known_managers.meet(now);
         welcome

@@ -178,6 +178,14 @@ impl Sessions {
                     continue;
                 }
                 AttemptOutcome::Rejected(SessionError {
+                    original: Some(original),
+                    ..
+                }) => {
+                    // A later attempt would succeed while the original is off. The daemon stops this agent.
+                    self.known_managers.original.send_replace(Some(original));
+                    return std::future::pending().await;
+                }
+                AttemptOutcome::Rejected(SessionError {
                     leader: Some(leader),
                     ..
                 }) => {

@@ -1,6 +1,8 @@
-//! Reports that the managers have not confirmed yet. The outbox holds only the last status of each
-//! task. This status covers all earlier ones, because a status only moves forward and keeps what it
-//! gathered. The number of tasks therefore limits the size of the outbox, whatever happens.
+//! The reports of this node's tasks. The outbox holds only the last status of each task. This status
+//! covers all earlier ones, because a status only moves forward and keeps what it gathered. The number
+//! of tasks therefore limits the size of the outbox, whatever happens.
+//!
+//! Each session gets every status, because the managers' state may be older than their acknowledgements.
 //! [`loops`] decides how often a slot in a crash loop is reported.
 
 mod loops;
@@ -47,7 +49,7 @@ struct SentReport {
 #[derive(Debug, Default)]
 struct UnackedReports {
     entries: BTreeMap<TaskId, OutboxEntry>,
-    /// The last report of each task that the managers have. A restored state can lack it.
+    /// The last report of each task that was acknowledged in the current session.
     acked: BTreeMap<TaskId, OutboxEntry>,
     sent: BTreeMap<TaskId, SentReport>,
     loops: CrashLoops,
@@ -171,6 +173,9 @@ impl UnackedReports {
     /// Makes everything unsent again, but keeps the crash loops. Sessions that break must not
     /// increase the cost of a crash loop.
     fn rewind(&mut self) {
+        for (task, entry) in std::mem::take(&mut self.acked) {
+            self.entries.entry(task).or_insert(entry);
+        }
         self.entries
             .values_mut()
             .for_each(|entry| entry.sent = None);
@@ -188,18 +193,6 @@ pub(crate) struct Outbox {
 impl Outbox {
     fn locked(&self) -> MutexGuard<'_, UnackedReports> {
         self.unacked.locked()
-    }
-
-    /// Reports every task again, to managers whose state is older than their acknowledgements.
-    pub(super) fn repeat_all(&self) {
-        let mut reports = self.locked();
-        for (task, entry) in std::mem::take(&mut reports.acked) {
-            reports.entries.entry(task).or_insert(OutboxEntry {
-                sent: None,
-                ..entry
-            });
-        }
-        self.filled.notify_one();
     }
 
     pub(crate) fn put(&self, place: SlotKey, report: TaskReport) {
@@ -259,7 +252,7 @@ impl Outbox {
         self.locked().ack(sequence);
     }
 
-    /// Prepares for a new session, in which all unconfirmed reports must be sent.
+    /// Prepares for a new session, in which the last report of every task must be sent.
     pub(super) fn rewind(&self) {
         self.locked().rewind();
     }
@@ -346,8 +339,22 @@ mod tests {
         take(&mut unacked, 1);
         put(&mut unacked, report(1, Failed));
         unacked.ack(1);
+        assert_eq!(take(&mut unacked, 2), [report(1, Failed)]);
+    }
+
+    #[test]
+    fn a_new_session_gets_the_last_status_of_every_task() {
+        let mut unacked = UnackedReports::default();
+        put(&mut unacked, report(1, Running));
+        put(&mut unacked, report(2, Running));
+        take(&mut unacked, 1);
+        unacked.ack(1);
+        put(&mut unacked, report(1, Failed));
         unacked.rewind();
-        assert_eq!(take(&mut unacked, 1), [report(1, Failed)]);
+        assert_eq!(
+            take(&mut unacked, 1),
+            [report(1, Failed), report(2, Running)]
+        );
     }
 
     #[test]

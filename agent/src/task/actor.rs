@@ -47,6 +47,9 @@ pub(crate) enum ActorOrigin {
         status: Option<TaskStatus>,
         image_health: Option<HealthCheck>,
     },
+    /// The managers count the task as running, and this node has no record of it. The node's disk or the managers'
+    /// state has gone back in time.
+    RunningWithoutRecord,
 }
 
 /// Possible remains of the task at the executor.
@@ -64,6 +67,8 @@ pub(crate) struct Actor {
     pub(super) orders: watch::Receiver<TaskOrder>,
     pub(super) phase: Phase,
     pub(super) reporter: StatusReporter,
+    /// The task has run, although its status does not show that. It does not start again.
+    pub(super) has_run_unrecorded: bool,
     pub(super) leftover: LeftoverState,
     /// Start of the container's process, or the time at which this agent found it running.
     pub(super) started: Instant,
@@ -135,6 +140,7 @@ impl Actor {
             ordered_after,
             forget: _,
         } = orders.borrow().clone();
+        let has_run_unrecorded = matches!(beginning, ActorOrigin::RunningWithoutRecord);
         let (phase, status, image_health, outages_before) = match beginning {
             ActorOrigin::New => (
                 Phase::Accepted,
@@ -148,6 +154,7 @@ impl Actor {
                 status,
                 image_health,
             } => (Phase::Unknown, status, image_health, 0),
+            ActorOrigin::RunningWithoutRecord => (Phase::Unknown, None, None, 0),
         };
         // This call counts an outage from before this agent started, if nobody has checked the
         // lease yet.
@@ -174,6 +181,7 @@ impl Actor {
             orders,
             phase,
             reporter,
+            has_run_unrecorded,
             leftover: LeftoverState::Nothing,
             started: now,
             leaving_since: now,

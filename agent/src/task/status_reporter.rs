@@ -74,9 +74,9 @@ impl StatusReporter {
     /// Takes over the current assignment. A manager that lost its log assigns a task anew, and the
     /// status is then reported under the new fence.
     pub(super) fn reassigned(&mut self, assignment: Arc<Assignment>) {
-        let newer = assignment.fence > self.assignment.fence;
+        let has_new_fence = assignment.fence != self.assignment.fence;
         self.assignment = assignment;
-        if newer {
+        if has_new_fence {
             self.report(self.status.clone());
         }
     }

@@ -66,7 +66,7 @@ impl Actor {
         match found {
             Some(found) => self.resume(found).await,
             None if self.reporter.status.state.is_final() => self.gone_for_good().await,
-            None if self.reporter.status.state == TaskState::Running => {
+            None if self.reporter.status.state == TaskState::Running || self.has_run_unrecorded => {
                 self.without_container(TaskOutcome::unseen()).await;
             }
             None => self.begin_anew(),

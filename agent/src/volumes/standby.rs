@@ -17,7 +17,10 @@ use std::{
     collections::BTreeMap,
     io::{self, ErrorKind},
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -59,6 +62,8 @@ pub(crate) struct Standbys {
     /// The lock is held while orders are stored and applied, so they take effect in their order.
     store: Arc<tokio::sync::Mutex<OrderStore>>,
     workers: Arc<Mutex<Workers>>,
+    /// The current session has not brought orders yet.
+    awaits_first_orders: Arc<AtomicBool>,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +111,14 @@ impl Standbys {
             host,
             store: Arc::new(tokio::sync::Mutex::new(store)),
             workers: Arc::default(),
+            awaits_first_orders: Arc::default(),
         }
+    }
+
+    /// Makes the next orders count even if they are older than the last ones. A session begins with the leader's current
+    /// state, so such orders show that this state has gone back.
+    pub(crate) fn begin_session(&self) {
+        self.awaits_first_orders.store(true, Ordering::Relaxed);
     }
 
     /// Continues with the stored orders, and stops all senders and receivers at `shutdown`.
@@ -153,8 +165,11 @@ impl Standbys {
     async fn store_and_apply(self, orders: StandbyOrders) -> StandbyReport {
         let mut store = self.store.lock().await;
         let mut store_failure = None;
-        let has_same_history = store.incarnation() == orders.incarnation;
-        if store.accept(&orders) {
+        let is_behind = store.is_ahead_of(&orders);
+        let has_same_history = store.incarnation() == orders.incarnation && !is_behind;
+        let is_first = self.awaits_first_orders.swap(false, Ordering::Relaxed);
+        if is_first || !is_behind {
+            store.accept(&orders);
             // The orders apply even if they cannot be stored, because they may make room on a full disk.
             store_failure = store.save(&orders).await.err().map(disk_failure);
             self.apply(&orders);

@@ -151,11 +151,42 @@ async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
     manager.until_state(task(2), Shutdown).await;
     assert_eq!(sim.starts().len(), 2);
     assert_eq!(running(&sim).await, 1);
-    assert_eq!(
-        manager.times_reported(task(1), Running),
-        1,
-        "what was confirmed is not sent again"
-    );
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn a_manager_whose_state_went_back_learns_that_a_task_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
+    let agent = Node::start(dir.path(), &sim, &manager).await;
+    manager.assign(assignment(1, &[]));
+    manager.until_state(task(1), Running).await;
+    manager.want(task(1), DesiredState::Shutdown);
+    manager.until_state(task(1), Shutdown).await;
+    // The acknowledgement of the report reaches the agent meanwhile.
+    manager.until_more_heartbeats(2).await;
+
+    manager.want(task(1), DesiredState::Running);
+    manager.clear();
+    manager.close_sessions();
+    manager.until_state(task(1), Shutdown).await;
+    assert_eq!(sim.starts(), [task(1)]);
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_whose_disk_went_back_reports_the_end_of_a_task_that_it_does_not_know() {
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
+    manager.assign(assignment(1, &[]));
+    manager.count_as_running(task(1));
+    manager.assign(assignment(2, &[]));
+    let agent = Node::start(dir.path(), &sim, &manager).await;
+    manager.until_state(task(1), Shutdown).await;
+    manager.until_state(task(2), Running).await;
+    assert_eq!(sim.starts(), [task(2)]);
     agent.stop().await;
 }
 

@@ -57,15 +57,15 @@ impl OrderStore {
             .map_or(self.stored.incarnation, |(incarnation, _)| incarnation)
     }
 
-    /// Returns false for orders from an earlier state than the node has seen, as a deposed leader sends them.
-    pub(super) fn accept(&mut self, orders: &StandbyOrders) -> bool {
-        let position = (orders.incarnation, orders.version);
+    /// Returns whether the orders are from an earlier state than the node has seen.
+    pub(super) fn is_ahead_of(&self, orders: &StandbyOrders) -> bool {
         let stored_position = (self.stored.incarnation, self.stored.version);
-        if position < self.latest.unwrap_or(stored_position) {
-            return false;
-        }
-        self.latest = Some(position);
-        true
+        self.latest.unwrap_or(stored_position) > (orders.incarnation, orders.version)
+    }
+
+    /// Records these orders as the latest ones.
+    pub(super) fn accept(&mut self, orders: &StandbyOrders) {
+        self.latest = Some((orders.incarnation, orders.version));
     }
 
     /// Writes the lasting part of the orders to the disk, unless it is there already.
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_seal_outlasts_a_restart_and_the_orders_of_a_deposed_leader() {
+    async fn a_seal_outlasts_a_restart_and_earlier_orders_are_recognized() {
         let dir = tempfile::tempdir().unwrap();
         let seal = StandbyStep::Seal(Version(5));
         let unsealed = orders(4, StandbyStep::Rounds);
@@ -173,13 +173,17 @@ mod tests {
         let mut store = OrderStore::open(dir.path());
         assert!(has_step(store.stored(), ID, seal));
         assert!(grants(store.stored()).is_empty());
-        assert!(!store.accept(&unsealed));
+        assert!(store.is_ahead_of(&unsealed));
+        // The first orders of a session count even so, and later ones follow them.
+        store.accept(&orders(3, StandbyStep::Rounds));
+        assert!(!store.is_ahead_of(&unsealed));
         let restored = StandbyOrders {
             incarnation: 2,
             ..unsealed
         };
-        assert!(store.accept(&restored));
-        assert!(!store.accept(&orders(9, seal)));
+        assert!(!store.is_ahead_of(&restored));
+        store.accept(&restored);
+        assert!(store.is_ahead_of(&orders(9, seal)));
     }
 
     #[tokio::test]

@@ -51,6 +51,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 struct ManagerScript {
     tasks: BTreeMap<TaskId, Assignment>,
     forgotten: Vec<TaskId>,
+    /// The tasks that a complete list counts as running.
+    running: Vec<TaskId>,
     log: Option<OpenLog>,
     silent: bool,
     /// Addresses of all managers.
@@ -152,6 +154,10 @@ impl Manager {
     pub(crate) fn assign(&self, assignment: Assignment) {
         self.word
             .send_modify(|word| drop(word.tasks.insert(assignment.task_id, assignment)));
+    }
+
+    pub(crate) fn count_as_running(&self, task: TaskId) {
+        self.word.send_modify(|word| word.running.push(task));
     }
 
     pub(crate) fn want(&self, task: TaskId, desired: DesiredState) {
@@ -505,6 +511,7 @@ fn assignments(word: &ManagerScript, forgotten_before: usize, complete: bool) ->
             .iter()
             .map(ToString::to_string)
             .collect(),
+        running: word.running.iter().map(ToString::to_string).collect(),
         ingress: word.ingress.iter().map(Into::into).collect(),
         ..Assignments::default()
     })
