@@ -16,13 +16,14 @@ use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     lock::MutexExt,
     route::{
-        report::{DeadPort, RouteReport, RoutedPort},
+        report::{DeadPort, RouteReport, RoutedPort, TaskListeners},
         table::RouteTable,
     },
 };
 use tokio::{
     net::TcpStream,
     sync::{mpsc, watch},
+    time::Instant,
 };
 
 use super::{
@@ -34,6 +35,9 @@ use super::{
     traffic::PortTraffic,
     view::{LocalBackend, Status, View},
 };
+
+/// Time for which the listeners of a stopped task are reported. Its successor may start only after it.
+const LISTENERS_KEPT: Duration = Duration::from_mins(10);
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -70,6 +74,8 @@ pub(super) struct State {
     pub(super) statuses: BTreeMap<Slot, Option<Status>>,
     /// The open and the dead ones of each task.
     routed_ports: BTreeMap<TaskId, (BTreeSet<RoutedPort>, BTreeSet<DeadPort>)>,
+    /// Each entry has the time at which its task has stopped.
+    listeners: BTreeMap<TaskId, (TaskListeners, Option<Instant>)>,
     /// The proxy of this version.
     pub(super) current: Option<Slot>,
 }
@@ -80,6 +86,10 @@ impl State {
         let of = |status: &Option<Status>| status.as_ref()?.draining.get(&task).copied();
         self.statuses.values().map(of).sum()
     }
+}
+
+fn is_reported(stopped_at: Option<Instant>) -> bool {
+    stopped_at.is_none_or(|at| at.elapsed() < LISTENERS_KEPT)
 }
 
 impl Handle {
@@ -140,7 +150,57 @@ impl Handle {
             sum.dead_ports
                 .extend(dead.iter().map(|port| (*task, *port)));
         }
+        for (task, (listeners, stopped_at)) in &state.listeners {
+            if is_reported(*stopped_at) {
+                sum.listeners.insert(*task, listeners.clone());
+            }
+        }
         sum
+    }
+
+    /// Returns the ports in the containers of the service to which its TCP ports in ingress mode lead.
+    #[must_use]
+    pub fn tcp_targets(&self, service: ServiceId) -> BTreeSet<u16> {
+        let state = self.0.state.borrow();
+        let own = state
+            .view
+            .services
+            .iter()
+            .filter(|one| one.service_id == service);
+        own.flat_map(|one| &one.ports)
+            .filter(|port| port.protocol == Protocol::Tcp)
+            .map(|port| port.target)
+            .collect()
+    }
+
+    /// Replaces the task's listeners in [`Self::route_report`].
+    pub fn set_listeners(&self, task: TaskId, listeners: TaskListeners) {
+        self.0.state.send_if_modified(|state| {
+            state.listeners.insert(task, (listeners, None));
+            false
+        });
+    }
+
+    /// The listeners of the task stay in the report for a while.
+    pub fn retire_listeners(&self, task: TaskId) {
+        self.0.state.send_if_modified(|state| {
+            if let Some((_, stopped_at)) = state.listeners.get_mut(&task) {
+                *stopped_at = Some(Instant::now());
+                state
+                    .listeners
+                    .retain(|_, (_, stopped_at)| is_reported(*stopped_at));
+            }
+            false
+        });
+    }
+
+    #[must_use]
+    pub fn has_listeners(&self) -> bool {
+        let state = self.0.state.borrow();
+        state
+            .listeners
+            .values()
+            .any(|(_, stopped_at)| is_reported(*stopped_at))
     }
 
     /// Replaces the task's ports in [`Self::route_report`].

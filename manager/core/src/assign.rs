@@ -4,6 +4,7 @@
 //! Called by the dispatcher. [`crate::apply`] uses the same functions to find the rows that a node
 //! sees differently so that the changes it marks are those that are sent.
 
+pub mod awaited_ports;
 pub mod networks;
 pub mod projects;
 
@@ -21,7 +22,7 @@ use std::{
 };
 
 use muster_types::{
-    assignment::{Assignment, Backend, IngressService},
+    assignment::{Assignment, AwaitedPorts, Backend, IngressService},
     cluster::ClusterSpec,
     endpoint::PublishMode,
     id::{NodeId, ServiceId, TaskId},
@@ -261,6 +262,7 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
         data_owner: writes.then(|| data_owner(state, spec, task)),
         has_private_ipc: spec.is_some_and(ServiceSpec::has_private_ipc),
         skips_image_check: skips_image_check(state, task),
+        awaited_ports: AwaitedPorts::default(),
         is_confined: task
             .node_id
             .is_some_and(|node| volumes::original::confines(state, node)),

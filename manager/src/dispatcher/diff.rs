@@ -162,6 +162,7 @@ mod tests {
             has_private_ipc: false,
             skips_image_check: false,
             is_confined: false,
+            awaited_ports: Default::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_types::{
-    assignment::{Assignment, Backend, IngressService, TaskReport},
+    assignment::{Assignment, AwaitedPorts, Backend, IngressService, TaskReport},
     endpoint::{PortConfig, Protocol},
     task::Template,
     version::Fence,
@@ -45,6 +45,13 @@ impl From<&Assignment> for v1::Assignment {
             has_private_ipc: domain.has_private_ipc,
             skips_image_check: domain.skips_image_check,
             is_confined: domain.is_confined,
+            awaited_ports: domain
+                .awaited_ports
+                .targets
+                .iter()
+                .map(|port| u32::from(*port))
+                .collect(),
+            requires_awaited_ports: domain.awaited_ports.are_required,
         }
     }
 }
@@ -55,6 +62,14 @@ impl TryFrom<v1::Assignment> for Assignment {
         let template = Template {
             spec: field::required("spec", wire.spec)?,
             host_ports: field::list("host_ports", wire.host_ports)?,
+        };
+        let targets = wire
+            .awaited_ports
+            .iter()
+            .map(|port| field::port("awaited_ports", *port));
+        let awaited_ports = AwaitedPorts {
+            targets: targets.collect::<Result<_>>()?,
+            are_required: wire.requires_awaited_ports,
         };
         Ok(Self {
             task_id: field::id("task_id", &wire.task_id)?,
@@ -74,6 +89,7 @@ impl TryFrom<v1::Assignment> for Assignment {
             has_private_ipc: wire.has_private_ipc,
             skips_image_check: wire.skips_image_check,
             is_confined: wire.is_confined,
+            awaited_ports,
         })
     }
 }

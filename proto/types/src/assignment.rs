@@ -2,7 +2,7 @@
 //! comes first, then the differences.
 
 use crate::volume::Claim;
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +68,25 @@ pub struct Assignment {
     /// The task may connect to nothing outside of its networks, because its cluster may be a rehearsal of a restore.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_confined: bool,
+    /// The leader adds these from the reports of the nodes.
+    #[serde(default, skip_serializing_if = "AwaitedPorts::is_empty")]
+    pub awaited_ports: AwaitedPorts,
+}
+
+/// The published TCP ports at which the predecessor of a task listened. The task is not ready until it listens too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitedPorts {
+    /// Ports in the container.
+    pub targets: BTreeSet<u16>,
+    /// The task belongs to an update that can still be rolled back. Any other task waits only for a limited time.
+    pub are_required: bool,
+}
+
+impl AwaitedPorts {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.targets.is_empty()
+    }
 }
 
 impl Assignment {

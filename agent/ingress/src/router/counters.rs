@@ -1,6 +1,7 @@
 //! Counts the requests of a route, or of one version of a service.
 
 use std::{
+    net::IpAddr,
     pin::pin,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
@@ -20,7 +21,22 @@ const OVERDUE: Duration = Duration::from_secs(10);
 pub(super) struct RequestCounters {
     statuses: [AtomicU64; 5],
     errors: AtomicU64,
+    error_runs: AtomicU64,
+    served_others: AtomicU64,
+    unforwarded: AtomicU64,
+    /// The [`client_key`] of the latest error.
+    failed_client: AtomicU64,
     waits: Timings,
+}
+
+/// A host with IPv6 has a whole /64, and changes its address within it. No key is zero.
+fn client_key(client: Option<IpAddr>) -> u64 {
+    let bits = match client.map(|address| address.to_canonical()) {
+        Some(IpAddr::V4(address)) => u64::from(address.to_bits()),
+        Some(IpAddr::V6(address)) => (address.to_bits() >> 64) as u64,
+        None => 0,
+    };
+    bits.saturating_add(1)
 }
 
 impl RequestCounters {
@@ -33,8 +49,28 @@ impl RequestCounters {
         self.errors.fetch_add(1, Relaxed);
     }
 
+    pub(super) fn add_failed_client(&self, client: Option<IpAddr>) {
+        let key = client_key(client);
+        if self.failed_client.swap(key, Relaxed) != key {
+            self.error_runs.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(super) fn add_served_client(&self, client: Option<IpAddr>) {
+        if self.failed_client.load(Relaxed) != client_key(client) {
+            self.served_others.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(super) fn add_unforwarded(&self) {
+        self.unforwarded.fetch_add(1, Relaxed);
+    }
+
     pub(super) fn read(&self) -> RequestCounts {
         RequestCounts {
+            error_runs: self.error_runs.load(Relaxed),
+            served_others: self.served_others.load(Relaxed),
+            unforwarded: self.unforwarded.load(Relaxed),
             errors: self.errors.load(Relaxed),
             statuses: self.statuses.each_ref().map(|count| count.load(Relaxed)),
             waits: self.waits.read(),
@@ -103,6 +139,21 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+
+    #[test]
+    fn the_errors_of_one_client_in_a_row_are_one_run() {
+        let counters = RequestCounters::default();
+        for prober in ["2001:db8::1", "2001:db8::2", "2001:db8::3"] {
+            counters.add_failed_client(prober.parse().ok());
+            counters.add_served_client(prober.parse().ok());
+            counters.add_served_client("192.0.2.1".parse().ok());
+        }
+        assert_eq!(counters.read().error_runs, 1);
+        assert_eq!(counters.read().served_others, 3);
+        counters.add_failed_client("192.0.2.1".parse().ok());
+        counters.add_failed_client("::ffff:192.0.2.1".parse().ok());
+        assert_eq!(counters.read().error_runs, 2);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_is_unanswered_once_it_is_overdue_and_after_its_client_has_left() {

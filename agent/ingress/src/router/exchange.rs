@@ -121,7 +121,15 @@ impl Exchange {
     fn fail(&mut self) {
         if !std::mem::replace(&mut self.has_failed, true) {
             self.counters().for_each(RequestCounters::add_error);
+            if let Some(rule) = &self.rule {
+                rule.counters.add_failed_client(self.client_address());
+            }
         }
+    }
+
+    /// Returns the address of the client before a trusted proxy.
+    fn client_address(&self) -> Option<std::net::IpAddr> {
+        self.head.as_ref()?.client
     }
 
     pub(super) fn respond(
@@ -131,6 +139,12 @@ impl Exchange {
         self.count(response.status());
         if response.status().is_server_error() || has_grpc_error(response.headers()) {
             self.fail();
+        } else if let Some(rule) = &self.rule {
+            if matches!(response.body(), ResponseContent::Own(_)) {
+                rule.counters.add_unforwarded();
+            } else if !response.status().is_client_error() {
+                rule.counters.add_served_client(self.client_address());
+            }
         }
         if self.version != Version::HTTP_2 && self.client.activity.is_last.load(Relaxed) {
             response

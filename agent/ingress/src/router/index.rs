@@ -279,6 +279,7 @@ impl RouteIndex {
             splits: splits.collect(),
             dead_ports: BTreeSet::new(),
             open_ports: BTreeSet::new(),
+            listeners: BTreeMap::new(),
             challenges: self
                 .table
                 .challenges

@@ -25,12 +25,8 @@ pub(crate) fn counterpart<'a>(spec: &'a ServiceSpec, route: &Route) -> Option<&'
         .find(|other| (&other.host, &other.path) == (&route.host, &route.path))
 }
 
-pub(super) fn guarded_update(state: &State, service: &Service) -> Option<GuardedUpdate> {
-    service
-        .rollout
-        .as_ref()
-        .filter(|rollout| rollout.state.may_roll_back() && service.previous.is_some())?;
-    // A sidecar may serve the routes, and it waits for this service.
+/// A sidecar may serve the routes and ports of the service, and it waits until the service is ready.
+pub(crate) fn has_sidecar(state: &State, service: &Service) -> bool {
     let revision = owner(&service.spec.labels).and_then(|stack| state.stack(stack)?.latest());
     let planned = revision
         .iter()
@@ -38,7 +34,15 @@ pub(super) fn guarded_update(state: &State, service: &Service) -> Option<Guarded
     let mut specs = planned
         .map(|other| &other.spec)
         .chain(state.services().map(|other| &other.spec));
-    if specs.any(|other| other.task.network_owner() == Some(&service.spec.name)) {
+    specs.any(|other| other.task.network_owner() == Some(&service.spec.name))
+}
+
+pub(super) fn guarded_update(state: &State, service: &Service) -> Option<GuardedUpdate> {
+    service
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.state.may_roll_back() && service.previous.is_some())?;
+    if has_sidecar(state, service) {
         return None;
     }
     let exempt = state.tasks_of_service(service.id).filter(|task| {

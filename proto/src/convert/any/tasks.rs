@@ -59,6 +59,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 has_private_ipc: false,
                 skips_image_check: false,
                 is_confined: false,
+                awaited_ports: Default::default(),
             }
         })
 }

@@ -1,7 +1,8 @@
-//! What a node reports about its routes. It travels as JSON, like the table.
+//! What a node reports about its routes and the ports of its tasks. It travels as JSON, like the table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     time::Duration,
 };
 
@@ -9,9 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{ServiceId, TaskId},
+    show,
     time::Timestamp,
     timings::TimingCounts,
 };
+
+/// Maximum number of ports in a message. The others are counted.
+const PORTS_SHOWN_MAX: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,6 +30,42 @@ pub struct RouteReport {
     pub dead_ports: BTreeSet<(TaskId, DeadPort)>,
     /// Those at which it has.
     pub open_ports: BTreeSet<(TaskId, RoutedPort)>,
+    /// The tasks with published TCP ports, including those that have stopped a short time ago.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub listeners: BTreeMap<TaskId, TaskListeners>,
+}
+
+/// The TCP ports in its container at which a task listens.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskListeners {
+    /// The ports that are published, or were while the task ran, and have a listener.
+    pub open: BTreeSet<u16>,
+    /// The published ports that have refused connections for a while.
+    pub closed: BTreeSet<u16>,
+    /// Some of the addresses at which it listens instead, if no published port is open.
+    pub elsewhere: BTreeSet<SocketAddr>,
+}
+
+impl TaskListeners {
+    /// Describes what the task lacks to serve these ports.
+    #[must_use]
+    pub fn fault(&self, ports: &BTreeSet<u16>) -> String {
+        let numbers: Vec<_> = ports.iter().map(u16::to_string).collect();
+        let noun = if numbers.len() == 1 { "port" } else { "ports" };
+        let fault = format!(
+            "nothing listens at {noun} {}",
+            show::listed(&numbers, PORTS_SHOWN_MAX)
+        );
+        let elsewhere: Vec<_> = self.elsewhere.iter().map(SocketAddr::to_string).collect();
+        if elsewhere.is_empty() {
+            return fault;
+        }
+        format!(
+            "{fault}, only at {}",
+            show::listed(&elsewhere, PORTS_SHOWN_MAX)
+        )
+    }
 }
 
 /// A port of a task that gets requests.
@@ -85,6 +126,12 @@ pub struct RequestCounts {
     pub statuses: [u64; 5],
     /// Responses with a status of 5xx, with a gRPC status that blames the server, or with a broken body.
     pub errors: u64,
+    /// Errors whose client is not that of the error before. Zero for the versions of a service.
+    pub error_runs: u64,
+    /// Responses of tasks with a status below 400, to another client than that of the latest error.
+    pub served_others: u64,
+    /// Redirects and denials of the proxy itself. They say nothing about the service.
+    pub unforwarded: u64,
     /// Times from the head of a request to the head of its response.
     pub waits: TimingCounts,
 }
@@ -152,14 +199,18 @@ impl RequestCounts {
             .statuses
             .iter_mut()
             .chain(&mut self.waits.classes)
-            .chain([&mut self.errors]);
-        for (sum, count) in own.zip(
-            other
-                .statuses
-                .iter()
-                .chain(&other.waits.classes)
-                .chain([&other.errors]),
-        ) {
+            .chain([
+                &mut self.errors,
+                &mut self.error_runs,
+                &mut self.served_others,
+                &mut self.unforwarded,
+            ]);
+        for (sum, count) in own.zip(other.statuses.iter().chain(&other.waits.classes).chain([
+            &other.errors,
+            &other.error_runs,
+            &other.served_others,
+            &other.unforwarded,
+        ])) {
             *sum = sum.saturating_add(*count);
         }
         self.waits.sum = self.waits.sum.saturating_add(other.waits.sum);

@@ -159,6 +159,7 @@ impl DockerHarness {
             has_private_ipc: false,
             skips_image_check: false,
             is_confined: false,
+            awaited_ports: Default::default(),
         }
     }
 

@@ -1,0 +1,73 @@
+//! Decides at which published ports a new task has to listen before it is ready.
+//!
+//! A published port need not have a server, so only the ports at which the task's predecessor listened count. The nodes
+//! report those to the leader, outside of the log. Without such a report, a task waits for no port.
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    assignment::AwaitedPorts,
+    endpoint::{PortConfig, Protocol},
+    id::TaskId,
+    service::Service,
+    task::Task,
+    task_state::TaskState,
+};
+
+use crate::{routing::transition, state::State};
+
+/// `listened` returns the open ports of a task, as its node has reported them.
+#[must_use]
+pub fn of(
+    state: &State,
+    task: TaskId,
+    listened: impl FnOnce(&Task) -> BTreeSet<u16>,
+) -> Option<AwaitedPorts> {
+    let task = state
+        .task(task)
+        .filter(|task| task.is_active() && task.status.state < TaskState::Running)?;
+    let service = state.service(task.service_id)?;
+    // A standby need not listen.
+    let is_server = service.run.is_none() && task.template.spec.container.checks.primary.is_none();
+    if !is_server || service.spec.endpoint.ports.is_empty() {
+        return None;
+    }
+    let predecessor = state
+        .tasks_of_slot(task.service_id, task.slot)
+        .filter(|other| other.status.running_at.is_some())
+        .max_by_key(|other| (other.is_active(), other.created_at, other.id))?;
+    let listened = listened(predecessor);
+    let has_listened = |port: &&PortConfig| {
+        port.protocol == Protocol::Tcp
+            && (listened.contains(&port.target)
+                || former_target(service, predecessor, port)
+                    .is_some_and(|target| listened.contains(&target)))
+    };
+    let ports = service.spec.endpoint.ports.iter().filter(has_listened);
+    let targets: BTreeSet<u16> = ports.map(|port| port.target).collect();
+    if targets.is_empty() || transition::has_sidecar(state, service) {
+        return None;
+    }
+    let may_roll_back = service
+        .rollout
+        .as_ref()
+        .is_some_and(|rollout| rollout.state.may_roll_back());
+    let is_new_version = task.template_version == service.template_version
+        && predecessor.template_version != task.template_version;
+    Some(AwaitedPorts {
+        targets,
+        are_required: may_roll_back && is_new_version,
+    })
+}
+
+/// Returns the port of the predecessor's container that was published at the same port of the hosts.
+fn former_target(service: &Service, predecessor: &Task, port: &PortConfig) -> Option<u16> {
+    let previous = service.previous.as_ref()?;
+    if previous.template_version != predecessor.template_version || port.published == 0 {
+        return None;
+    }
+    let mut ports = previous.spec.endpoint.ports.iter();
+    let former = ports
+        .find(|former| former.protocol == port.protocol && former.published == port.published)?;
+    Some(former.target)
+}
