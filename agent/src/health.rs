@@ -2,12 +2,14 @@
 //!
 //! [`probe`] gets one result, [`judge`] decides what a series of results means, and [`checkup`]
 //! runs the probes of one container. The task's actor acts on the findings of the checkup.
-//! [`traffic`] runs the checks that stop no task.
+//! [`traffic`] runs the checks that stop no task. [`routed_ports`] and [`published_ports`] find out whether
+//! a task listens where its clients arrive.
 
 pub(crate) mod checkup;
 mod http;
 mod judge;
 pub(crate) mod probe;
+pub(crate) mod published_ports;
 pub(crate) mod routed_ports;
 pub(crate) mod traffic;
 

@@ -28,6 +28,7 @@ mod fence;
 mod files;
 mod health;
 mod isolation;
+mod listeners;
 mod log_sink;
 pub mod metrics;
 mod monitor;

@@ -103,12 +103,15 @@ fn accepts(known: &Assignment, new: &Assignment) -> bool {
         .volumes
         .iter()
         .any(|claim| known.volumes.iter().all(|held| held.name != claim.name));
+    // A new leader knows no awaited ports until the nodes have reported, so their absence is no news.
+    let has_new_ports = !new.awaited_ports.is_empty() && new.awaited_ports != known.awaited_ports;
     let is_newer = || {
         new.desired > known.desired
             || new.desired == known.desired
                 && (new.template != known.template
                     || conditions(new) != conditions(known)
-                    || has_new_claim)
+                    || has_new_claim
+                    || has_new_ports)
     };
     new.fence != known.fence || is_newer()
 }

@@ -24,16 +24,16 @@ use tokio::{
 use crate::ingress::{self, PortState};
 
 /// After this time, a task without checks is ready anyway. A wrong route must not keep it from its other clients.
-const START_MAX: Duration = Duration::from_mins(1);
+pub(super) const START_MAX: Duration = Duration::from_mins(1);
 /// Time for which a port may refuse connections before it is reported.
-const REPORT_AFTER: Duration = Duration::from_secs(10);
-const INTERVAL_STARTING: Duration = Duration::from_millis(100);
+pub(super) const REPORT_AFTER: Duration = Duration::from_secs(10);
+pub(super) const INTERVAL_STARTING: Duration = Duration::from_millis(100);
 const INTERVAL_CLOSED: Duration = Duration::from_millis(500);
 /// Routes change without a new task.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two connections to an open port.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Withdraws its report when it is dropped.
 pub(crate) struct RoutedPortProber {

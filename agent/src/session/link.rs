@@ -285,7 +285,9 @@ impl<'a> SessionLink<'a> {
     }
 
     fn has_routes(&self) -> bool {
-        !self.route_table.services.is_empty() || self.route_report != RouteReport::default()
+        !self.route_table.services.is_empty()
+            || self.route_report != RouteReport::default()
+            || self.sessions.routes.ingress.has_listeners()
     }
 
     fn report_routes(&mut self) {

@@ -140,7 +140,8 @@ impl Exchange {
         if response.status().is_server_error() || has_grpc_error(response.headers()) {
             self.fail();
         } else if let Some(rule) = &self.rule {
-            if matches!(response.body(), ResponseContent::Own(_)) {
+            let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+            if matches!(response.body(), ResponseContent::Own(_)) && !is_upgrade {
                 rule.counters.add_unforwarded();
             } else if !response.status().is_client_error() {
                 rule.counters.add_served_client(self.client_address());

@@ -1,7 +1,7 @@
 //! Supervises a running container. Waits for its exit, probes its health, and watches for orders to
 //! stop.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use futures_util::{StreamExt, stream};
 use muster_types::members::CheckKind;
@@ -13,6 +13,7 @@ use crate::{
     health::{
         checkup::{HealthFinding, HealthMonitor, PriorHealth},
         probe::ProbeTarget,
+        published_ports::PublishedPortProber,
         routed_ports::RoutedPortProber,
         traffic,
     },
@@ -27,6 +28,7 @@ enum ContainerEvent {
     Examined(HealthFinding),
     Checked(CheckKind, Result<(), String>),
     RoutesProbed(Result<(), String>),
+    PortsProbed(Result<(), String>),
     NetworkLost,
     /// The fence has frozen or thawed it.
     FenceChanged,
@@ -37,10 +39,13 @@ struct CheckVerdicts {
     is_healthy: bool,
     is_ready: bool,
     serves_routes: bool,
+    /// It listens at the published ports at which its predecessor did.
+    serves_ports: bool,
     is_primary: bool,
     /// The output of the readiness check while it fails.
     why_unready: Option<String>,
     route_fault: Option<String>,
+    port_fault: Option<String>,
 }
 
 /// The state that is found once an unavailable engine responds again.
@@ -81,8 +86,10 @@ impl Actor {
             is_ready: checks.ready.is_none() || status.is_ready(),
             is_primary: status.checks.primary_since.is_some(),
             serves_routes: true,
+            serves_ports: true,
             why_unready: None,
             route_fault: None,
+            port_fault: None,
         };
         let target = ProbeTarget {
             container: &container,
@@ -112,6 +119,11 @@ impl Actor {
                     .map(ContainerEvent::RoutesProbed)
                     .boxed(),
             );
+            let awaits_ports =
+                self.phase != Phase::Running && !self.assignment().awaited_ports.is_empty();
+            verdicts.serves_ports = !awaits_ports;
+            let port_verdicts = self.port_prober(&container, address).verdicts(awaits_ports);
+            changes.push(port_verdicts.map(ContainerEvent::PortsProbed).boxed());
         }
         if checkup.is_none() {
             self.follow(&verdicts).await;
@@ -157,6 +169,11 @@ impl Actor {
                     verdicts.route_fault = verdict.err();
                     self.follow(&verdicts).await;
                 }
+                ContainerEvent::PortsProbed(verdict) => {
+                    verdicts.serves_ports = verdict.is_ok();
+                    verdicts.port_fault = verdict.err();
+                    self.follow(&verdicts).await;
+                }
                 ContainerEvent::Checked(kind, verdict) => {
                     match kind {
                         CheckKind::Ready => {
@@ -172,6 +189,17 @@ impl Actor {
                 return;
             }
         }
+    }
+
+    fn port_prober(&self, container: &ContainerId, address: IpAddr) -> PublishedPortProber {
+        let orders = self.orders.clone();
+        PublishedPortProber::new(
+            self.context.ingress.clone(),
+            self.context.executor.clone(),
+            container.clone(),
+            address,
+            Box::new(move || orders.borrow().assignment.clone()),
+        )
     }
 
     fn checkup(
@@ -215,11 +243,15 @@ impl Actor {
 
     /// Reports what the checks have found. The task becomes Running once it is both healthy and ready.
     async fn follow(&mut self, verdicts: &CheckVerdicts) {
-        let passes = verdicts.is_healthy && verdicts.is_ready && verdicts.serves_routes;
+        let passes = verdicts.is_healthy
+            && verdicts.is_ready
+            && verdicts.serves_routes
+            && verdicts.serves_ports;
         if let Some(why) = verdicts
             .why_unready
             .as_ref()
             .or(verdicts.route_fault.as_ref())
+            .or(verdicts.port_fault.as_ref())
             .filter(|_| verdicts.is_healthy)
         {
             self.reporter

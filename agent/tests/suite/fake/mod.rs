@@ -601,5 +601,6 @@ pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
         has_private_ipc: false,
         skips_image_check: false,
         is_confined: false,
+        awaited_ports: Default::default(),
     }
 }
