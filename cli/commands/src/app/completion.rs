@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap_complete::Shell;
 use muster_proto::v1;
+use muster_types::{next_step::name_in_file, stack::owner};
 
 use super::command_line::{CommandLine, WordKind, is_called};
 use crate::{
@@ -17,6 +18,8 @@ use crate::{
 
 /// Maximum time for which the shell waits for names.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for a store's list of backups. It is shorter, so `latest` is offered also if the store is slow.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BASH: &str = r#"
 _muster_names() {
@@ -24,6 +27,7 @@ _muster_names() {
     read -ra words <<<"${line% *}"
     if [[ ${line##* } != -* ]] && names=$(muster completion bash -- "${words[@]}" 2>/dev/null); then
         COMPREPLY=($(compgen -W "$names" -- "${line##* }"))
+        compopt +o default +o bashdefault 2>/dev/null
     else
         _muster "$@"
     fi
@@ -43,8 +47,8 @@ complete -c muster -f -n 'set -g __muster_names (muster completion fish -- (comm
 
 /// Print a completion script for your shell
 ///
-/// In bash, zsh and fish it also completes the names of services, stacks, nodes, volumes and
-/// contexts.
+/// In bash, zsh and fish it also completes the names of services, stacks, nodes, volumes,
+/// backups and contexts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   muster completion bash > /etc/bash_completion.d/muster
@@ -148,7 +152,19 @@ async fn names(
         host.is_batch = true;
         Daemon::connect(&host).await
     };
+    let line = CommandLine::read(&app::plain(), words);
+    let group = line.path.first().map_or("", String::as_str);
+    // The commands of these groups name their stack or volume first.
+    let subject = line.of(WordKind::Argument).next();
+    let stack = subject.filter(|_| group == "stack");
     let mut names = match kind {
+        "BACKUP" => {
+            let listed = async { backup_ids(&daemon.await?, group, subject).await };
+            let listed = tokio::time::timeout(BACKUPS_TIMEOUT, listed).await;
+            let mut ids = listed.ok().and_then(Result::ok).unwrap_or_default();
+            ids.push("latest".to_owned());
+            ids
+        }
         "CONTEXT" => ContextFile::read(environment)?.names(),
         "NODE" => daemon
             .await?
@@ -179,6 +195,9 @@ async fn names(
                 .filter_map(|mut spec| {
                     if kind == "STACK" {
                         spec.labels.remove(muster_types::service::STACK_LABEL)
+                    } else if let Some(stack) = stack {
+                        let is_of_stack = owner(&spec.labels) == Some(stack);
+                        is_of_stack.then(|| name_in_file(stack, &spec.name).to_owned())
                     } else {
                         Some(spec.name)
                     }
@@ -187,11 +206,8 @@ async fn names(
         }
         _ => return Err(Error::AlreadyReported),
     };
-    let path = CommandLine::read(&app::plain(), words).path;
-    let takes_short_names = path.first().is_some_and(|command| {
-        app::usage::compose::PROJECT_COMMANDS.contains(&command.as_str())
-            || command == "port-forward"
-    });
+    let takes_short_names =
+        app::usage::compose::PROJECT_COMMANDS.contains(&group) || group == "port-forward";
     if kind == "SERVICE" && takes_short_names {
         let flags = ProjectFlags {
             project_name: value("-p").or(value("--project-name")).map(str::to_owned),
@@ -203,6 +219,41 @@ async fn names(
         }
     }
     Ok(names)
+}
+
+/// Returns the ids of the backups of the volume or stack that the line names.
+async fn backup_ids(
+    daemon: &Daemon,
+    group: &str,
+    subject: Option<&str>,
+) -> Result<Vec<String>, Error> {
+    match (group, subject) {
+        ("volume", Some(name)) => {
+            let request = v1::ListBackupsRequest {
+                name: name.to_owned(),
+                store: String::new(),
+            };
+            let response = daemon.volumes().list_backups(request).await?;
+            let backups = response.into_inner().backups;
+            Ok(backups
+                .iter()
+                .map(|backup| backup.short_id().to_owned())
+                .collect())
+        }
+        ("stack", Some(stack)) => {
+            let request = v1::ListStackBackupsRequest {
+                stack: stack.to_owned(),
+                store: String::new(),
+            };
+            let response = daemon.volumes().list_stack_backups(request).await?;
+            let backups = response.into_inner().backups;
+            Ok(backups
+                .iter()
+                .map(|backup| backup.short_id().to_owned())
+                .collect())
+        }
+        _ => Ok(Vec::new()),
+    }
 }
 
 /// Returns the short names of the project's services: those of its files, and those among `full_names`.

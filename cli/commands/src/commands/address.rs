@@ -14,7 +14,7 @@ use crate::{
     context::{BatchOutcome, Context},
     error::Error,
     format::{
-        list::{Column, ListFlags},
+        list::{Column, List, ListFlags},
         text::one_line,
     },
 };
@@ -136,12 +136,15 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 wait(&daemon, &name, context).await
             }
         }
-        Command::Ls(shape) => super::route::print_with_problems(
-            COLUMNS,
-            list(&daemon).await?.iter().map(row).collect(),
-            &shape,
-            context,
-        ),
+        Command::Ls(shape) => {
+            let addresses = list(&daemon).await?;
+            let ttls = addresses
+                .iter()
+                .map(|address| Some(Duration::from_secs(address.ttl_seconds)));
+            let listing =
+                List::new(COLUMNS, addresses.iter().map(row).collect()).with_durations("TTL", ttls);
+            super::route::print_with_problems(&listing, &shape, context)
+        }
         Command::Rm { names } => {
             let mut each = BatchOutcome::default();
             for name in names {

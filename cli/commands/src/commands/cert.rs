@@ -15,7 +15,7 @@ use crate::{
     environment::CommandEnvironment,
     error::Error,
     format::{
-        list::{Column, ListFlags},
+        list::{Column, List, ListFlags},
         text::one_line,
     },
 };
@@ -115,12 +115,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                     explain(one.problem.as_ref()),
                 ]
             };
-            route::print_with_problems(
-                COLUMNS,
-                list(&daemon).await?.iter().map(row).collect(),
-                &shape,
-                context,
-            )
+            let rows = list(&daemon).await?.iter().map(row).collect();
+            route::print_with_problems(&List::new(COLUMNS, rows), &shape, context)
         }
         Command::Add {
             certificate,

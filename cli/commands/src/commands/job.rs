@@ -148,27 +148,13 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .into_inner()
                 .jobs;
             jobs.sort_by(|one, other| one.name.cmp(&other.name));
-            shape.print(
-                &List::new(
-                    JOBS,
-                    jobs.into_iter().map(|job| job_row(job, now)).collect(),
-                ),
-                context.out,
-            )
+            shape.print(&job_list(&jobs, now), context.out)
         }
-        Command::Runs { shape, job } => shape.print(
-            &List::new(
-                RUNS,
-                job.read(&daemon)
-                    .await?
-                    .runs
-                    .iter()
-                    .rev()
-                    .map(|run| run_row(run, now))
-                    .collect(),
-            ),
-            context.out,
-        ),
+        Command::Runs { shape, job } => {
+            let mut runs = job.read(&daemon).await?.runs;
+            runs.reverse();
+            shape.print(&run_list(&runs, now), context.out)
+        }
         Command::Pause(job) => {
             daemon.jobs().pause_job(job.request()).await?;
             context.out.line(job.service)
@@ -264,13 +250,36 @@ pub fn result(run: &v1::RunRecord) -> String {
         .unwrap_or_default()
 }
 
-fn job_row(job: v1::ScheduledJob, now: Timestamp) -> Vec<String> {
+fn job_list(jobs: &[v1::ScheduledJob], now: Timestamp) -> List {
+    let rows = jobs.iter().map(|job| job_row(job, now));
+    let next_starts = jobs.iter().map(|job| job.next.filter(|_| !job.is_paused));
+    let last_starts = jobs
+        .iter()
+        .map(|job| job.runs.last().map(|run| run.started_at));
+    List::new(JOBS, rows.collect())
+        .with_unix_times("Next", next_starts)
+        .with_unix_times("Last", last_starts)
+}
+
+fn run_list(runs: &[v1::RunRecord], now: Timestamp) -> List {
+    let rows = runs.iter().map(|run| run_row(run, now));
+    List::new(RUNS, rows.collect())
+        .with_unix_times("Started", runs.iter().map(|run| Some(run.started_at)))
+        .with_durations("Duration", runs.iter().map(|run| Some(run_time(run, now))))
+}
+
+fn run_time(run: &v1::RunRecord, now: Timestamp) -> Duration {
+    let end = run.finished_at.map_or(now, Timestamp::from_millis);
+    end.since(Timestamp::from_millis(run.started_at))
+}
+
+fn job_row(job: &v1::ScheduledJob, now: Timestamp) -> Vec<String> {
     let next = job.next.map(Timestamp::from_millis);
     let last = job.runs.last();
     vec![
         crate::commands::image::ls::short(&job.id),
-        job.name,
-        job.schedule,
+        job.name.clone(),
+        job.schedule.clone(),
         match next {
             _ if job.is_paused => "paused".to_owned(),
             None => "-".to_owned(),
@@ -293,12 +302,7 @@ fn run_row(run: &v1::RunRecord, now: Timestamp) -> Vec<String> {
             Timestamp::from_millis(due).to_string()
         }),
         ago(started, now),
-        show::duration(Duration::from_secs(
-            run.finished_at
-                .map_or(now, Timestamp::from_millis)
-                .since(started)
-                .as_secs(),
-        )),
+        show::duration(Duration::from_secs(run_time(run, now).as_secs())),
         result(run),
         run.detail.clone(),
         started.to_string(),

@@ -134,30 +134,14 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             context.out.line(name)
         }
         Command::Ls(shape) => {
-            let rows = access
-                .list_webhooks(v1::ListWebhooksRequest {})
-                .await?
-                .into_inner()
-                .webhooks
-                .into_iter()
-                .map(|one| {
-                    let format = WebhookFormat::try_from(one.format())
-                        .map(|format| format.to_string())
-                        .unwrap_or_default();
-                    vec![
-                        one.name,
-                        format,
-                        one.url_secret,
-                        show::duration(Duration::from_millis(one.delay_ms)),
-                        one.open_problems.to_string(),
-                        one.failure,
-                        super::token::stacks(&one.stacks),
-                        one.muted_until
-                            .map(|end| Timestamp::from_millis(end).to_string())
-                            .unwrap_or_default(),
-                    ]
-                });
-            shape.print(&List::new(COLUMNS, rows.collect()), context.out)
+            let response = access.list_webhooks(v1::ListWebhooksRequest {}).await?;
+            let webhooks = response.into_inner().webhooks;
+            let delays = webhooks
+                .iter()
+                .map(|webhook| Some(Duration::from_millis(webhook.delay_ms)));
+            let list = List::new(COLUMNS, webhooks.iter().map(row).collect())
+                .with_durations("Delay", delays);
+            shape.print(&list, context.out)
         }
         Command::Rm { names } => {
             let mut each = BatchOutcome::default();
@@ -176,6 +160,25 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         }
         Command::Test { name } => context.out.line(send_test(&daemon, &name).await?),
     }
+}
+
+fn row(webhook: &v1::Webhook) -> Vec<String> {
+    let format = WebhookFormat::try_from(webhook.format())
+        .map(|format| format.to_string())
+        .unwrap_or_default();
+    vec![
+        webhook.name.clone(),
+        format,
+        webhook.url_secret.clone(),
+        show::duration(Duration::from_millis(webhook.delay_ms)),
+        webhook.open_problems.to_string(),
+        webhook.failure.clone(),
+        super::token::stacks(&webhook.stacks),
+        webhook
+            .muted_until
+            .map(|end| Timestamp::from_millis(end).to_string())
+            .unwrap_or_default(),
+    ]
 }
 
 /// Returns the success message.

@@ -143,23 +143,21 @@ async fn list(args: ListArgs, context: &mut Context<'_>) -> Result<(), Error> {
             ),
         ]
     });
-    print_with_problems(COLUMNS, rows.collect(), &args.shape, context)
+    print_with_problems(&List::new(COLUMNS, rows.collect()), &args.shape, context)
 }
 
 /// Prints a list whose last column has problems. They are too long for the table, so they follow it.
 pub(crate) fn print_with_problems(
-    columns: &'static [Column],
-    rows: Vec<Vec<String>>,
+    list: &List,
     shape: &ListFlags,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let mut problems: Vec<String> = rows
-        .iter()
-        .filter_map(|row| row.last().cloned())
+    let mut problems: Vec<&String> = list
+        .last_cells()
         .filter(|problem| !problem.is_empty() && shape.is_default_table())
         .collect();
     problems.dedup();
-    shape.print(&List::new(columns, rows), context.out)?;
+    shape.print(list, context.out)?;
     problems
         .iter()
         .try_for_each(|problem| context.out.line(format_args!("\n{problem}")))

@@ -109,9 +109,14 @@ async fn show(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result
         let now: Reading = now.map(|usage| (usage.task_id.clone(), usage)).collect();
         if let Some(before) = before.replace(now.clone()) {
             let truncate = Truncate::unless(args.no_trunc);
-            let row = |task: &TaskView| row(task, &hostnames, truncate, &before, &now);
-            let rows: Vec<Vec<String>> = tasks.iter().filter_map(row).collect();
-            print(args, rows, context)?;
+            let samples: Vec<Sample<'_>> = tasks
+                .iter()
+                .filter_map(|task| Sample::of(task, &before, &now))
+                .collect();
+            let rows = samples
+                .iter()
+                .map(|sample| sample.row(&hostnames, truncate));
+            print(args, &samples, rows.collect(), context)?;
             if args.no_stream {
                 return Ok(());
             }
@@ -120,7 +125,12 @@ async fn show(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result
 }
 
 /// Prints the rows. On a terminal, they take the place of the previous ones.
-fn print(args: &Args, rows: Vec<Vec<String>>, context: &mut Context<'_>) -> Result<(), Error> {
+fn print(
+    args: &Args,
+    samples: &[Sample<'_>],
+    rows: Vec<Vec<String>>,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let is_live = args.format == Format::Table && context.out.screen == Screen::Terminal;
     if is_live && !args.no_stream {
         let titles = COLUMNS.iter().map(|column| column.title.to_owned());
@@ -130,7 +140,26 @@ fn print(args: &Args, rows: Vec<Vec<String>>, context: &mut Context<'_>) -> Resu
         context.out.show_live(&lines);
         return Ok(());
     }
-    List::new(COLUMNS, rows).print(&args.format, context.out)?;
+    let usages = || samples.iter().map(|sample| sample.now);
+    List::new(COLUMNS, rows)
+        .with_numbers("CPUPerc", samples.iter().map(Sample::cpu_percent))
+        .with_bytes("MemUsage", usages().map(|usage| Some(usage.memory_bytes)))
+        .with_bytes(
+            "MemUsageLimit",
+            usages().map(|usage| Some(usage.memory_limit_bytes)),
+        )
+        .with_numbers("MemPerc", samples.iter().map(Sample::memory_percent))
+        .with_bytes(
+            "NetIOReceived",
+            usages().map(|usage| Some(usage.received_bytes)),
+        )
+        .with_bytes("NetIOSent", usages().map(|usage| Some(usage.sent_bytes)))
+        .with_bytes("BlockIORead", usages().map(|usage| Some(usage.read_bytes)))
+        .with_bytes(
+            "BlockIOWritten",
+            usages().map(|usage| Some(usage.written_bytes)),
+        )
+        .print(&args.format, context.out)?;
     context.out.flush()
 }
 
@@ -153,38 +182,60 @@ async fn tasks(daemon: &Daemon, of: &[String]) -> Result<Vec<TaskView>, Error> {
     Ok(tasks)
 }
 
-/// Returns None for a task that was not read twice.
-fn row(
-    task: &TaskView,
-    hostnames: &BTreeMap<&str, &str>,
-    truncate: Truncate,
-    before: &Reading,
-    now: &Reading,
-) -> Option<Vec<String>> {
-    let before = before.get(&task.id)?;
-    let now = now.get(&task.id)?;
-    let node = task.node_id.as_deref().unwrap_or_default();
-    let both = |one: u64, other: u64| format!("{} / {}", bytes(one), bytes(other));
-    let passed = now.read_at_nanos.saturating_sub(before.read_at_nanos);
-    let worked = now.cpu_nanos.saturating_sub(before.cpu_nanos);
-    Some(vec![
-        truncate.id(&task.id),
-        task.name(),
-        hostnames.get(node).copied().unwrap_or(node).to_owned(),
-        percent(worked, passed),
-        both(now.memory_bytes, now.memory_limit_bytes),
-        percent(now.memory_bytes, now.memory_limit_bytes),
-        both(now.received_bytes, now.sent_bytes),
-        both(now.read_bytes, now.written_bytes),
-        now.processes.to_string(),
-    ])
+/// Two readings of one task.
+struct Sample<'a> {
+    task: &'a TaskView,
+    before: &'a v1::TaskUsage,
+    now: &'a v1::TaskUsage,
 }
 
-fn percent(part: u64, whole: u64) -> String {
-    if whole == 0 {
-        return "--".to_owned();
+impl<'a> Sample<'a> {
+    /// Returns None for a task that was not read twice.
+    fn of(task: &'a TaskView, before: &'a Reading, now: &'a Reading) -> Option<Self> {
+        Some(Self {
+            task,
+            before: before.get(&task.id)?,
+            now: now.get(&task.id)?,
+        })
     }
-    format!("{:.2}%", part as f64 / whole as f64 * 100.0)
+
+    fn cpu_percent(&self) -> Option<f64> {
+        let passed = self
+            .now
+            .read_at_nanos
+            .saturating_sub(self.before.read_at_nanos);
+        let worked = self.now.cpu_nanos.saturating_sub(self.before.cpu_nanos);
+        percent(worked, passed)
+    }
+
+    fn memory_percent(&self) -> Option<f64> {
+        percent(self.now.memory_bytes, self.now.memory_limit_bytes)
+    }
+
+    fn row(&self, hostnames: &BTreeMap<&str, &str>, truncate: Truncate) -> Vec<String> {
+        let now = self.now;
+        let node = self.task.node_id.as_deref().unwrap_or_default();
+        let both = |one: u64, other: u64| format!("{} / {}", bytes(one), bytes(other));
+        vec![
+            truncate.id(&self.task.id),
+            self.task.name(),
+            hostnames.get(node).copied().unwrap_or(node).to_owned(),
+            percent_cell(self.cpu_percent()),
+            both(now.memory_bytes, now.memory_limit_bytes),
+            percent_cell(self.memory_percent()),
+            both(now.received_bytes, now.sent_bytes),
+            both(now.read_bytes, now.written_bytes),
+            now.processes.to_string(),
+        ]
+    }
+}
+
+fn percent(part: u64, whole: u64) -> Option<f64> {
+    (whole > 0).then(|| part as f64 / whole as f64 * 100.0)
+}
+
+fn percent_cell(percent: Option<f64>) -> String {
+    percent.map_or_else(|| "--".to_owned(), |percent| format!("{percent:.2}%"))
 }
 
 #[cfg(test)]
@@ -193,8 +244,8 @@ mod tests {
 
     #[test]
     fn a_share_of_nothing_is_unknown() {
-        assert_eq!(percent(1, 0), "--");
-        assert_eq!(percent(3, 2), "150.00%");
-        assert_eq!(percent(0, 5), "0.00%");
+        assert_eq!(percent_cell(percent(1, 0)), "--");
+        assert_eq!(percent_cell(percent(3, 2)), "150.00%");
+        assert_eq!(percent_cell(percent(0, 5)), "0.00%");
     }
 }

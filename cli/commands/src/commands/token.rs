@@ -143,7 +143,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .iter()
                 .map(|token| row(token, context.environment.now()))
                 .collect();
-            shape.print(&List::new(COLUMNS, rows), context.out)
+            let list = List::new(COLUMNS, rows)
+                .with_unix_times("Expires", tokens.iter().map(|token| token.expires_at))
+                .with_unix_times("LastUsed", tokens.iter().map(|token| token.used_at));
+            shape.print(&list, context.out)
         }
         Command::Confirm { names } => confirm(&daemon, names, context).await,
         Command::Rm { names } => remove(&daemon, &names, context).await,

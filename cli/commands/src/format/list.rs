@@ -1,5 +1,12 @@
 //! Prints a list of objects as a table, as JSON lines or with a template.
+//!
+//! A cell that words a time, a size, a duration or a share for people also has its value, for scripts. The name of
+//! the value is that of the cell's field with the ending `Time`, `Bytes`, `Ms` or `Number`. If a cell has several
+//! values, a further word stands before the ending. An unknown value is null.
 
+use std::time::Duration;
+
+use muster_types::time::Timestamp;
 use serde_json::{Map, Value};
 
 use super::{
@@ -97,6 +104,8 @@ pub fn in_table(columns: &[Column], row: Vec<String>) -> Vec<String> {
 pub struct List {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
+    /// Fields that only scripts get, each with a value for each row.
+    values: Vec<(String, Vec<Value>)>,
     custom_table: Option<Vec<Vec<String>>>,
 }
 
@@ -107,8 +116,78 @@ impl List {
         Self {
             columns,
             rows,
+            values: Vec::new(),
             custom_table: None,
         }
+    }
+
+    /// Adds the field `<name>Time` in RFC 3339. Like the next three, it expects one item for each row.
+    #[must_use]
+    pub fn with_times(self, name: &str, times: impl Iterator<Item = Option<Timestamp>>) -> Self {
+        let values = times.map(|time| Value::from(time.map(|time| time.to_string())));
+        self.with_values(name, "Time", values)
+    }
+
+    /// Like [`List::with_times`], for times as the wire has them.
+    #[must_use]
+    pub fn with_unix_times(self, name: &str, millis: impl Iterator<Item = Option<u64>>) -> Self {
+        self.with_times(
+            name,
+            millis.map(|millis| millis.map(Timestamp::from_millis)),
+        )
+    }
+
+    /// Adds the field `<name>Bytes`.
+    #[must_use]
+    pub fn with_bytes(self, name: &str, sizes: impl Iterator<Item = Option<u64>>) -> Self {
+        self.with_values(name, "Bytes", sizes.map(Value::from))
+    }
+
+    /// Adds the field `<name>Ms`.
+    #[must_use]
+    pub fn with_durations(
+        self,
+        name: &str,
+        durations: impl Iterator<Item = Option<Duration>>,
+    ) -> Self {
+        let values = durations.map(|duration| {
+            let millis = duration.and_then(|duration| u64::try_from(duration.as_millis()).ok());
+            Value::from(millis)
+        });
+        self.with_values(name, "Ms", values)
+    }
+
+    /// Adds the field `<name>Number`, for a count or a percentage.
+    #[must_use]
+    pub fn with_numbers<T: Into<Value>>(
+        self,
+        name: &str,
+        numbers: impl Iterator<Item = T>,
+    ) -> Self {
+        self.with_values(name, "Number", numbers.map(Into::into))
+    }
+
+    fn with_values(
+        mut self,
+        name: &str,
+        ending: &str,
+        values: impl Iterator<Item = Value>,
+    ) -> Self {
+        let values: Vec<Value> = values.collect();
+        debug_assert_eq!(values.len(), self.rows.len(), "the values of {name}");
+        debug_assert!(
+            self.columns
+                .iter()
+                .any(|column| name.starts_with(column.field)),
+            "{name} belongs to no field"
+        );
+        self.values.push((format!("{name}{ending}"), values));
+        self
+    }
+
+    /// Returns the last cell of each row.
+    pub fn last_cells(&self) -> impl Iterator<Item = &String> {
+        self.rows.iter().filter_map(|row| row.last())
     }
 
     /// Sets a separate table for the default format, titles first, for lists whose fields are too
@@ -140,16 +219,11 @@ impl List {
         match format {
             Format::Table => Ok(self.table()),
             Format::TableOf(template) => self.table_of(template),
-            Format::Json => Ok(self
-                .rows
-                .iter()
-                .map(|row| format!("{}\n", self.object(row)))
-                .collect()),
+            Format::Json => Ok(self.objects().map(|object| format!("{object}\n")).collect()),
             Format::Template(template) => {
                 self.check(template)?;
-                self.rows
-                    .iter()
-                    .map(|row| template.render(&self.object(row)).map(|line| line + "\n"))
+                self.objects()
+                    .map(|object| template.render(&object).map(|line| line + "\n"))
                     .collect()
             }
         }
@@ -173,30 +247,39 @@ impl List {
         self.check(template)?;
         let title = |field: &str| {
             let column = self.columns.iter().find(|column| column.field == field);
-            column.map_or_else(String::new, |column| column.title.to_owned())
+            column.map_or_else(|| field.to_uppercase(), |column| column.title.to_owned())
         };
         let cells = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<String>>();
         let mut lines = vec![cells(template.header(title))];
-        for row in &self.rows {
-            lines.push(cells(template.render(&self.object(row))?));
+        for object in self.objects() {
+            lines.push(cells(template.render(&object)?));
         }
         Ok(lay_out(&lines))
     }
 
     /// Reports an unknown field even if the list is empty.
     fn check(&self, template: &Template) -> Result<(), String> {
-        template
-            .render(&self.object(&vec![String::new(); self.columns.len()]))
-            .map(drop)
+        let empty_row = vec![String::new(); self.columns.len()];
+        template.render(&self.object(0, &empty_row)).map(drop)
     }
 
-    fn object(&self, row: &[String]) -> Value {
-        let fields = self.columns.iter().zip(row);
-        Value::Object(
-            fields
-                .map(|(column, cell)| (column.field.to_owned(), Value::String(cell.clone())))
-                .collect::<Map<String, Value>>(),
-        )
+    fn objects(&self) -> impl Iterator<Item = Value> {
+        let rows = self.rows.iter().enumerate();
+        rows.map(|(index, row)| self.object(index, row))
+    }
+
+    fn object(&self, index: usize, row: &[String]) -> Value {
+        let mut fields = Map::new();
+        for (column, cell) in self.columns.iter().zip(row) {
+            fields.insert(column.field.to_owned(), Value::String(cell.clone()));
+        }
+        for (field, values) in &self.values {
+            fields.insert(
+                field.clone(),
+                values.get(index).cloned().unwrap_or_default(),
+            );
+        }
+        Value::Object(fields)
     }
 }
 
@@ -222,6 +305,25 @@ mod tests {
             .parse::<Format>()
             .and_then(|format| list.text(&format));
         expected.assert_eq(&shown.unwrap_or_else(|why| why));
+    }
+
+    #[test]
+    fn scripts_get_values_and_tables_do_not() {
+        const BACKUPS: &[Column] = &[Column::new("Backup", "BACKUP")];
+        let rows = vec![vec!["7 minutes ago".into()], vec!["never".into()]];
+        let list = List::new(BACKUPS, rows)
+            .with_unix_times("Backup", [Some(1_500), None].into_iter())
+            .with_bytes("BackupSize", [Some(2_048), None].into_iter())
+            .with_durations("Backup", [Some(Duration::from_secs(2)), None].into_iter())
+            .with_numbers("Backup", [3, 0].into_iter());
+        let shown = |format: &str| list.text(&format.parse().unwrap()).unwrap();
+        expect![[r#"
+            {"Backup":"7 minutes ago","BackupTime":"1970-01-01T00:00:01.500Z","BackupSizeBytes":2048,"BackupMs":2000,"BackupNumber":3}
+            {"Backup":"never","BackupTime":null,"BackupSizeBytes":null,"BackupMs":null,"BackupNumber":0}
+        "#]]
+        .assert_eq(&shown("json"));
+        assert_eq!(shown("{{.BackupSizeBytes}}"), "2048\n\n");
+        assert_eq!(shown("table"), "BACKUP\n7 minutes ago\nnever\n");
     }
 
     #[test]

@@ -208,9 +208,12 @@ async fn list(args: LsArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let response = daemon.volumes().list_backup_stores(request).await?;
     let now = context.environment.now();
     let stores = response.into_inner().stores;
-    let rows = stores.into_iter().map(|store| row(store, now));
-    args.shape
-        .print(&List::new(COLUMNS, rows.collect()), context.out)
+    let rows = stores.iter().map(|store| row(store.clone(), now));
+    let backup_times = stores
+        .iter()
+        .map(|store| store.state.as_ref()?.succeeded_at);
+    let list = List::new(COLUMNS, rows.collect()).with_unix_times("Backup", backup_times);
+    args.shape.print(&list, context.out)
 }
 
 fn row(store: v1::list_backup_stores_response::Store, now: Timestamp) -> Vec<String> {

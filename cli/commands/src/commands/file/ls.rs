@@ -42,7 +42,9 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     files.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     let now = context.environment.now();
     let rows = files.iter().map(|file| row(file, now));
-    let list = List::new(COLUMNS, rows.collect());
+    let list = List::new(COLUMNS, rows.collect())
+        .with_times("CreatedAt", files.iter().map(|file| Some(file.created_at)))
+        .with_times("UpdatedAt", files.iter().map(|file| Some(file.updated_at)));
     args.shape.print(&list, context.out)
 }
 

@@ -70,10 +70,12 @@ async fn list_cluster_images(
     let now = context.environment.now();
     let images = response.into_inner().images;
     let rows = images
-        .into_iter()
+        .iter()
         .map(|image| cluster_row(image, args.no_trunc, now));
-    args.shape
-        .print(&List::new(CLUSTER_COLUMNS, rows.collect()), context.out)
+    let list = List::new(CLUSTER_COLUMNS, rows.collect())
+        .with_unix_times("Pushed", images.iter().map(|image| Some(image.pushed_at)))
+        .with_bytes("Size", images.iter().map(|image| Some(image.size_bytes)));
+    args.shape.print(&list, context.out)
 }
 
 async fn list_host_images(
@@ -89,17 +91,22 @@ async fn list_host_images(
     });
     let now = context.environment.now();
     let mut rows = Vec::new();
+    let mut listed = Vec::new();
+    let mut listed_ids = BTreeSet::new();
     for image in &images {
         for name in image_names(image) {
+            // Scripts pass the ids on to other commands, so each id is printed once.
+            if args.shape.quiet && !listed_ids.insert(&image.id) {
+                continue;
+            }
             rows.push(host_row(image, name, args.no_trunc, now));
+            listed.push(image);
         }
     }
-    if args.shape.quiet {
-        // Scripts pass the ids on to other commands, so each id is printed once.
-        let mut printed_ids = BTreeSet::new();
-        rows.retain(|row| printed_ids.insert(row[0].clone()));
-    }
-    args.shape.print(&List::new(COLUMNS, rows), context.out)
+    let list = List::new(COLUMNS, rows)
+        .with_unix_times("CreatedSince", listed.iter().map(|image| image.created_at))
+        .with_bytes("Size", listed.iter().map(|image| Some(image.size_bytes)));
+    args.shape.print(&list, context.out)
 }
 
 /// The repository, tag and digest in one row of the list.
@@ -183,7 +190,7 @@ const CLUSTER_COLUMNS: &[Column] = &[
     Column::new("Services", "SERVICES"),
 ];
 
-fn cluster_row(image: v1::ClusterImage, has_full_digest: bool, now: Timestamp) -> Vec<String> {
+fn cluster_row(image: &v1::ClusterImage, has_full_digest: bool, now: Timestamp) -> Vec<String> {
     let platforms: Vec<_> = image
         .variants
         .iter()
@@ -191,17 +198,17 @@ fn cluster_row(image: v1::ClusterImage, has_full_digest: bool, now: Timestamp) -
         .collect();
     let mut holders: Vec<_> = image
         .holders
-        .into_iter()
-        .map(|holder| holder.name)
+        .iter()
+        .map(|holder| holder.name.as_str())
         .collect();
     holders.sort();
     let digest = if has_full_digest {
-        image.digest
+        image.digest.clone()
     } else {
         short(&image.digest)
     };
     vec![
-        image.name,
+        image.name.clone(),
         digest,
         ago(Timestamp::from_millis(image.pushed_at), now),
         show::bytes(image.size_bytes),

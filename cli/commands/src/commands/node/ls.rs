@@ -1,5 +1,7 @@
 //! `muster node ls`.
 
+use std::collections::BTreeMap;
+
 use muster_types::node::NodeDescription;
 use muster_types::{
     node::NodeState,
@@ -14,7 +16,7 @@ use crate::{
     filter::{self, Filter, Filters},
     format::{
         list::{Column, List, ListFlags},
-        text::{Truncate, labels},
+        text::{Truncate, labels, one_line},
     },
     view::NodeView,
 };
@@ -22,7 +24,7 @@ use crate::{
 /// List the nodes of the cluster
 ///
 /// A star after the id marks the current node. `muster node inspect --pretty` shows more about a
-/// problem.
+/// problem. While nodes run different versions, the table has the column VERSION.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster node ls
@@ -64,6 +66,9 @@ const COLUMNS: &[Column] = &[
     Column::on_request("ClosedPorts", "CLOSED PORTS"),
 ];
 
+/// Maximum number of nodes for each version in the line about an upgrade.
+const NAMES_MAX: usize = 8;
+
 /// Titles of the table without `--no-trunc`, which fits a terminal of 100 columns.
 const SHORT_TITLES: [&str; 6] = [
     "ID",
@@ -101,24 +106,65 @@ fn list(
     truncate: Truncate,
     now: Timestamp,
 ) -> List {
+    let has_several_versions = by_version(nodes).len() > 1;
     let mut nodes: Vec<&NodeView> = nodes.iter().filter(|node| passes(node, filters)).collect();
     nodes.sort_by_key(|node| (node.hostname(), &node.id));
-    let list = List::new(
-        COLUMNS,
-        nodes.iter().map(|node| row(node, own, now)).collect(),
-    );
+    let rows = nodes.iter().map(|node| row(node, own, now));
+    let list = List::new(COLUMNS, rows.collect())
+        .with_times("LastSeen", nodes.iter().map(|node| node.last_seen));
     match truncate {
         Truncate::Full => list,
         Truncate::Short => {
-            let titles = SHORT_TITLES.map(str::to_owned).to_vec();
-            list.with_table(
-                [titles]
-                    .into_iter()
-                    .chain(nodes.iter().map(|node| short_row(node, own, now)))
-                    .collect(),
-            )
+            let mut titles = SHORT_TITLES.map(str::to_owned).to_vec();
+            titles.extend(has_several_versions.then(|| "VERSION".to_owned()));
+            let mut table = vec![titles];
+            for node in nodes {
+                let mut cells = short_row(node, own, now);
+                if has_several_versions {
+                    cells.push(version(node).unwrap_or_default().to_owned());
+                }
+                table.push(cells);
+            }
+            list.with_table(table)
         }
     }
+}
+
+fn version(node: &NodeView) -> Option<&str> {
+    let description = node.description.as_ref()?;
+    Some(description.muster_version.as_str())
+}
+
+/// Returns the hostnames of the nodes by their version of Muster.
+fn by_version(nodes: &[NodeView]) -> BTreeMap<&str, Vec<String>> {
+    let mut hostnames: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for node in nodes {
+        if let Some(version) = version(node) {
+            let hostname = node.hostname().to_owned();
+            hostnames.entry(version).or_default().push(hostname);
+        }
+    }
+    hostnames
+}
+
+/// Returns the line of `muster status` that shows how far an upgrade is, or `None` if all nodes have one version.
+pub(crate) fn upgrade_line(nodes: &[NodeView]) -> Option<String> {
+    let versions = by_version(nodes);
+    if versions.len() < 2 {
+        return None;
+    }
+    let mut parts = Vec::new();
+    for (version, mut hostnames) in versions {
+        hostnames.sort();
+        parts.push(format!(
+            "{version} on {}",
+            show::listed(&hostnames, NAMES_MAX)
+        ));
+    }
+    Some(one_line(&format!(
+        "an upgrade is in progress: {}",
+        parts.join("; ")
+    )))
 }
 
 fn short_row(node: &NodeView, own: Option<&str>, now: Timestamp) -> Vec<String> {

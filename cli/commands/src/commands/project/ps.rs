@@ -156,7 +156,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let hides_advice = args.shape.is_default_table() && !args.no_trunc;
     let mut has_hidden_advice = false;
     let mut rows = Vec::new();
-    for (service, task) in shown {
+    for &(service, task) in &shown {
         let node = nodes
             .iter()
             .find(|node| task.node_id.as_ref() == Some(&node.id));
@@ -171,7 +171,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
         rows.push(row(service, task, status_text, hostname, truncate, now));
     }
-    args.shape.print(&List::new(COLUMNS, rows), context.out)?;
+    let list = List::new(COLUMNS, rows)
+        .with_times(
+            "RunningFor",
+            shown.iter().map(|(_, task)| Some(task.created_at)),
+        )
+        .with_times("Status", shown.iter().map(|(_, task)| Some(task.status.at)));
+    args.shape.print(&list, context.out)?;
     if has_hidden_advice {
         context.out.flush()?;
         context

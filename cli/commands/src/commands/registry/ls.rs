@@ -52,13 +52,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             && filters.any("user", |user| login.username.starts_with(user))
     });
     let now = context.environment.now();
-    let rows = logins.into_iter().map(|login| {
+    let rows = logins.iter().map(|login| {
         vec![
-            login.registry,
+            login.registry.clone(),
             registry::shown_user(&login.username).to_owned(),
             ago(Timestamp::from_millis(login.created_at), now),
         ]
     });
-    let list = List::new(COLUMNS, rows.collect());
+    let list = List::new(COLUMNS, rows.collect()).with_unix_times(
+        "CreatedAt",
+        logins.iter().map(|login| Some(login.created_at)),
+    );
     args.shape.print(&list, context.out)
 }

@@ -102,12 +102,29 @@ fn list(summaries: &[Summary], filters: &Filters, truncate: Truncate) -> List {
         .iter()
         .map(|summary| (summary.service.spec.name.as_str(), summary))
         .collect();
-    let passing = by_name
+    let passing: Vec<&Summary> = by_name
         .into_values()
-        .filter(|summary| passes(&summary.service, filters));
-    let rows: Vec<Vec<String>> = passing.map(|summary| row(summary, truncate)).collect();
+        .filter(|summary| passes(&summary.service, filters))
+        .collect();
+    let rows: Vec<Vec<String>> = passing
+        .iter()
+        .map(|summary| row(summary, truncate))
+        .collect();
     let table = with_notes(&rows);
-    List::new(COLUMNS, rows).with_table(table)
+    let completions = passing
+        .iter()
+        .map(|summary| summary.service.run.map(|run| run.completed));
+    List::new(COLUMNS, rows)
+        .with_table(table)
+        .with_numbers(
+            "ReplicasRunning",
+            passing.iter().map(|summary| summary.running),
+        )
+        .with_numbers(
+            "ReplicasDesired",
+            passing.iter().map(|summary| summary.desired),
+        )
+        .with_numbers("ReplicasCompleted", completions)
 }
 
 /// Returns a table with docker's columns. If any service has a note, the notes are the last column.

@@ -126,7 +126,8 @@ impl TableOptions {
         let mut above: Option<(&str, Slot)> = None;
         let mut rows = Vec::new();
         let mut table = vec![in_table(COLUMNS, titles(COLUMNS))];
-        for task in self.select(tasks, nodes) {
+        let selected = self.select(tasks, nodes);
+        for &task in &selected {
             let place = (task.service_id.as_str(), task.slot);
             let is_apart = self.history == TaskHistory::Short && !is_present(task);
             let indent = if above.replace(place) == Some(place) || is_apart {
@@ -148,7 +149,10 @@ impl TableOptions {
                 self.row(task, indent, &hostnames, quoted(self.error(task))),
             ));
         }
-        List::new(COLUMNS, rows).with_table(table)
+        List::new(COLUMNS, rows).with_table(table).with_times(
+            "CurrentState",
+            selected.iter().map(|task| Some(task.status.at)),
+        )
     }
 
     fn passes(&self, task: &TaskView, hostnames: &BTreeMap<&str, &str>) -> bool {

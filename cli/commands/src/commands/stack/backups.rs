@@ -94,9 +94,31 @@ pub async fn list(args: ListArgs, context: &mut Context<'_>) -> Result<(), Error
         .into_inner();
     let now = context.environment.now();
     context.out.warn(&response.warnings);
-    let rows = response.backups.iter().map(|backup| row(backup, now));
-    args.shape
-        .print(&List::new(COLUMNS, rows.collect()), context.out)
+    let backups = &response.backups;
+    let rows = backups.iter().map(|backup| row(backup, now));
+    let ages = backups
+        .iter()
+        .map(|backup| Some(now.since(Timestamp::from_millis(backup.created_at()))));
+    let spreads = backups
+        .iter()
+        .map(|backup| Some(backup.spread().unwrap_or_default()));
+    let list = List::new(COLUMNS, rows.collect())
+        .with_durations("Age", ages)
+        .with_numbers("Volumes", backups.iter().map(|backup| backup.parts.len()))
+        .with_numbers(
+            "VolumesMissing",
+            backups.iter().map(|backup| backup.missing.len()),
+        )
+        .with_bytes(
+            "Size",
+            backups.iter().map(|backup| Some(size_bytes(backup))),
+        )
+        .with_durations("Spread", spreads);
+    args.shape.print(&list, context.out)
+}
+
+fn size_bytes(backup: &v1::StackBackup) -> u64 {
+    backup.backups().map(|part| part.size_bytes).sum()
 }
 
 fn row(backup: &v1::StackBackup, now: Timestamp) -> Vec<String> {
@@ -112,7 +134,7 @@ fn row(backup: &v1::StackBackup, now: Timestamp) -> Vec<String> {
         created_at.to_string(),
         show::age(now.since(created_at)),
         format!("{count} of {}", count + backup.missing.len()),
-        show::bytes(backup.backups().map(|part| part.size_bytes).sum()),
+        show::bytes(size_bytes(backup)),
         backup
             .spread()
             .map_or_else(|| "one moment".to_owned(), describe_spread),

@@ -101,7 +101,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         full_rows.push(full_row);
         previous = Some(revision);
     }
-    let list = List::new(COLUMNS, full_rows).with_table(table);
+    let creations = revisions.iter().map(|revision| Some(revision.created_at));
+    let last_pushes = revisions.iter().map(|revision| {
+        let images = revision.digests.values();
+        images.filter_map(|image| image.pushed_at).max()
+    });
+    let list = List::new(COLUMNS, full_rows)
+        .with_table(table)
+        .with_unix_times("CreatedAt", creations)
+        .with_unix_times("DigestsLastPush", last_pushes);
     args.shape.print(&list, context.out)?;
     let mut causes = revisions.iter().map(v1::StackRevision::cause);
     if args.shape.is_default_table() && causes.any(|cause| cause == Cause::Takeover) {

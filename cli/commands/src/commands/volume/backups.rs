@@ -57,12 +57,19 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let response = daemon.volumes().list_backups(request).await?.into_inner();
     let now = context.environment.now();
     context.out.warn(&response.warnings);
-    let rows = response
-        .backups
+    let backups = &response.backups;
+    let rows = backups.iter().map(|backup| row(backup, &response, now));
+    let ages = backups
         .iter()
-        .map(|backup| row(backup, &response, now));
-    args.shape
-        .print(&List::new(COLUMNS, rows.collect()), context.out)
+        .map(|backup| Some(now.since(Timestamp::from_millis(backup.created_at))));
+    let list = List::new(COLUMNS, rows.collect())
+        .with_durations("Age", ages)
+        .with_bytes("Size", backups.iter().map(|backup| Some(backup.size_bytes)))
+        .with_bytes(
+            "Added",
+            backups.iter().map(|backup| Some(backup.added_bytes)),
+        );
+    args.shape.print(&list, context.out)
 }
 
 fn row(

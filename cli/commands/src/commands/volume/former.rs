@@ -165,7 +165,14 @@ pub(super) fn describe(item: &v1::FormerData) -> String {
 
 pub(super) fn table(items: &[v1::FormerData], now: Timestamp) -> List {
     let rows = items.iter().map(|item| row(item, now));
+    let remaining = items
+        .iter()
+        .map(|item| item.remaining_ms.map(Duration::from_millis));
     List::new(COLUMNS, rows.collect())
+        .with_bytes("Size", items.iter().map(|item| item.size_bytes))
+        .with_unix_times("Changed", items.iter().map(|item| item.modified_at))
+        .with_durations("Kept", remaining)
+        .with_unix_times("Since", items.iter().map(|item| item.since))
 }
 
 fn row(item: &v1::FormerData, now: Timestamp) -> Vec<String> {

@@ -3,6 +3,8 @@
 //! The leader returns all volumes, and the filters are applied here. Operations in progress and problems are printed
 //! only below the default table, so the output for scripts has nothing but the list.
 
+use std::time::Duration;
+
 use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 
@@ -85,13 +87,38 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut volumes = daemon.list_volumes(Vec::new(), with_sizes).await?;
     volumes.retain(|volume| matches_filters(volume, &filters));
     let now = context.environment.now();
-    let rows = volumes.iter().map(|volume| row(volume, now));
-    let list = List::new(COLUMNS, rows.collect()).with_table(table(&volumes, now));
-    args.shape.print(&list, context.out)?;
+    args.shape.print(&listing(&volumes, now), context.out)?;
     if args.shape.is_default_table() {
         print_operations_and_problems(volumes, context.out);
     }
     Ok(())
+}
+
+fn listing(volumes: &[v1::Volume], now: Timestamp) -> List {
+    let rows = volumes.iter().map(|volume| row(volume, now));
+    let backup_times = volumes
+        .iter()
+        .map(|volume| volume.backup.as_ref()?.succeeded_at);
+    let verifications = volumes
+        .iter()
+        .map(|volume| volume.backup.as_ref()?.verification.as_ref());
+    let verification_times = verifications
+        .clone()
+        .map(|verification| verification?.succeeded_at);
+    let verification_durations = verifications.map(|verification| {
+        let succeeded = verification.filter(|verification| verification.succeeded_at.is_some())?;
+        Some(Duration::from_millis(succeeded.duration_ms))
+    });
+    let standby_ages = volumes
+        .iter()
+        .map(|volume| volume.standby.as_ref()?.age_ms.map(Duration::from_millis));
+    List::new(COLUMNS, rows.collect())
+        .with_table(table(volumes, now))
+        .with_bytes("Size", volumes.iter().map(size_bytes))
+        .with_unix_times("Backup", backup_times)
+        .with_unix_times("Verified", verification_times)
+        .with_durations("Verified", verification_durations)
+        .with_durations("Standby", standby_ages)
 }
 
 /// Returns the default table. It says whether a volume is pinned, because the scope `cluster` reads as if all nodes had
