@@ -73,7 +73,7 @@ def use_twice(link):
 def an_empty_cluster():
     use_twice(local_link())
     browser.see("All is well")
-    browser.see("No services yet")
+    browser.see("No applications yet")
 
 
 @step
@@ -86,6 +86,12 @@ def a_deployment_appears_by_itself_and_markup_stays_text():
     muster(f"--context viewer volume rm '{MARKUP}'", check=False)
     browser.see("shop_web.2", ".host .task.running")
     browser.see("node.labels.disk", ".problems")
+    browser.until(lambda: browser.texts("[data-key=Applications] td:first-child") == ["broken", "shop"])
+    browser.see("app.example.test", "td[data-label=Addresses] a[href^='https://app.example.test']")
+    browser.see("serving", "td[data-label=Status]")
+    browser.see("revision 2", "td[data-label='Last release']")
+    browser.click("shop")
+    browser.see("shop_data", "[data-key=Volumes]")
     browser.click("shop_web")
     browser.see(MARKUP, "#log")
     browser.see(MARKUP, "dl")
@@ -124,6 +130,9 @@ def each_button_does_what_its_command_does():
     browser.see("completed", ".rollout .status")
     act("Roll back", "muster service rollback shop_web")
     browser.see("rolled back", ".rollout .status")
+    muster("service update -d --label-add later=yes shop_web")
+    browser.see("later", "[data-key='Last change']")
+    assert "later" not in browser.texts(".rollout")[0]
     browser.visit("/services/shop_db")
     act("Restart", "muster service update --force shop_db")
     browser.see("completed", ".rollout .status")
@@ -201,13 +210,14 @@ def the_page_survives_the_loss_of_the_leader():
     leads = lambda node: "true" == muster(f"-H {os.environ[f'SOCKET{node}']} node inspect -f '{{{{.ManagerStatus.Leader}}}}' self", False)
     leader = until(lambda: next(filter(leads, "012"), None))
     os.kill(int(os.environ[f"PID{leader}"]), signal.SIGKILL)
-    browser.see("node down", "[data-state=live] .problems")
+    browser.see("is down", "[data-state=live] .incident h2")
     node = browser.link(".host.down a[href^='/nodes/']")
     browser.resize(PHONE_WIDTH, PHONE_HEIGHT)
     browser.assert_fits(node, "Platform")
     for path in ["/services/shop_web", "/volumes/shop_data", "/check", *PAGES]:
         browser.assert_fits(path)
     assert all("/socket" in message or "/session" in message for message in browser.console())
+    browser.click("Menu")
     browser.click("Sign out")
     browser.see("signed out", "#cover")
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 from pathlib import Path
 
 from browser import PHONE_HEIGHT, PHONE_WIDTH, Browser, hosted_link, muster, until
@@ -23,7 +24,10 @@ BAD_RELEASE = (
     "serve & until [ -e /data/lock ]; do sleep 1; done; echo ROOT CAUSE; exit 3"
 )
 SECTIONS = "stacks services jobs nodes volumes routes resources check events access audit"
-OBJECTS = "stacks/shop stacks/shop/revisions services/shop_web services/shop_web/logs services/report volumes/shop_data"
+OBJECTS = (
+    "stacks/shop stacks/shop/revisions stacks/shop/backups services/shop_web services/shop_web/logs services/report "
+    "volumes/shop_data"
+)
 browser = Browser()
 
 
@@ -126,6 +130,11 @@ def jobs_and_backups() -> None:
     muster("exec shop_web rm /data/lock")
     confirm("Restore", "tasks of shop_web")
     until(lambda: "lock" in muster("exec shop_web ls /data", check=False))
+    browser.see("in use", ".page .status")
+    muster("exec shop_web rm /data/lock")
+    browser.visit("/stacks/shop/backups")
+    confirm("Restore stack", "replace volume shop_data")
+    until(lambda: "lock" in muster("exec shop_web ls /data", check=False))
 
 
 def nothing_is_hidden() -> None:
@@ -138,10 +147,43 @@ def nothing_is_hidden() -> None:
     browser.assert_fits(browser.link("dd a[href^='/nodes/']"), "Platform")
     browser.visit("//other.example.test/")
     browser.see("Not found")
+    browser.click("Menu")
+    browser.click("Volumes")
+    browser.see("Volumes", "h1")
+    assert not browser.texts("#menu:popover-open")
+
+
+def a_lost_host_is_one_card_with_its_repair() -> None:
+    # The browser is connected to the first node.
+    node = muster(f"-H {os.environ['SOCKET2']} node inspect -f '{{{{.ID}}}}' self")
+    muster(f"volume create --node {node} notes")
+    muster("service create --name notes -p 8088:80 --mount source=notes,target=/data dashboard-test:1")
+    muster("exec notes touch /data/kept")
+    muster("volume backup notes")
+    browser.visit("/")
+    os.kill(int(os.environ["PID2"]), signal.SIGKILL)
+    restore = ".incident button[data-command$='volume restore notes']"
+    browser.see("Restore", restore)
+    assert len([title for title in browser.texts(".incident h2") if "is down" in title]) == 1
+    notes = "[...document.querySelectorAll('tr')].find((row) => row.cells[0].textContent === 'notes').textContent"
+    browser.until(lambda: "offline" in browser.js(notes))
+    browser.until(lambda: browser.one(restore).click() or True)
+    browser.see("replace notes with backup", "dialog[open] #plan")
+    browser.one("#confirm:enabled").click()
+    browser.until(lambda: "serving" in browser.js(notes))
+    until(lambda: "kept" in muster("exec notes ls /data", check=False))
+    assert all("/socket" in line or "/session" in line for line in browser.console())
 
 
 browser.resize(PHONE_WIDTH, PHONE_HEIGHT)
-for step in [repair, a_dialog_does_only_what_it_shows, jobs_and_backups, nothing_is_hidden]:
+STEPS = [
+    repair,
+    a_dialog_does_only_what_it_shows,
+    jobs_and_backups,
+    nothing_is_hidden,
+    a_lost_host_is_one_card_with_its_repair,
+]
+for step in STEPS:
     print(step.__name__)
     step()
     assert not (lines := browser.console()), lines

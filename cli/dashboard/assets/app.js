@@ -60,6 +60,7 @@ function merge(old, next) {
       kept.data = child.data;
       continue;
     }
+    if (kept.nodeName === "DETAILS") child.open = kept.open;
     for (const name of kept.getAttributeNames()) if (!child.hasAttribute(name)) kept.removeAttribute(name);
     for (const { name, value } of child.attributes) if (kept.getAttribute(name) !== value) kept.setAttribute(name, value);
     if (kept.nodeName === "INPUT" && kept !== document.activeElement) kept.value = child.value;
@@ -185,6 +186,7 @@ document.addEventListener("click", (event) => {
   else if (target && !event.ctrlKey && !event.metaKey && !event.shiftKey) {
     event.preventDefault();
     clearTimeout(typing);
+    $("#menu:popover-open")?.hidePopover();
     history.pushState(null, "", target.href);
     requestView();
   }

@@ -7,7 +7,7 @@ const $ = (selector) => document.querySelector(selector);
 let shown;
 
 export function open(button, post, notify) {
-  const { command, consequence } = button.dataset;
+  const { command, confirmation, consequence } = button.dataset;
   const [action, amount] = [JSON.parse(button.dataset.action), $("#amount input")];
 
   async function plan(delay = 0) {
@@ -41,7 +41,7 @@ export function open(button, post, notify) {
   amount.oninput = () => plan(TYPING_MS);
   $("#question").textContent = `${button.textContent} ${action.name}?`.replace(/^Run now (.*)\?$/, "Run $1 now?");
   $("#consequence").textContent = consequence;
-  $("#confirm").textContent = button.textContent;
+  $("#confirm").textContent = confirmation;
   $("#failure").replaceChildren();
   plan();
   $("dialog").showModal();

@@ -6,7 +6,10 @@ mod plan;
 use maud::{Markup, html};
 use muster_cli::{connect::Daemon, error::Error};
 use muster_proto::rights::Rpc;
-use muster_types::show::shell_word;
+use muster_types::{
+    next_step::{Repair, RepairKind},
+    show::shell_word,
+};
 use serde::{Deserialize, Serialize};
 
 use self::call::ActionCall;
@@ -16,6 +19,7 @@ use crate::view::View;
 pub(crate) enum ActionKind {
     Scale,
     Restart,
+    Resume,
     Promote,
     RollBack,
     RollBackStack,
@@ -24,6 +28,7 @@ pub(crate) enum ActionKind {
     BackUp,
     Verify,
     Restore,
+    RestoreStack,
     PromoteCopy,
     /// The same, with the confirmation that the volume's host is off.
     PromoteCopyOfHostOff,
@@ -38,8 +43,9 @@ pub(crate) struct ActionRequest {
     kind: ActionKind,
     name: String,
     /// The replicas, the stack's revision, or the version of the service's spec that the user has seen.
+    /// Zero stands for the previous revision, or for any version.
     number: u64,
-    /// The id of the backup to restore.
+    /// The id of the backup to restore. Empty for the latest one.
     #[serde(default)]
     backup: String,
     /// The digest of the plan that the user has confirmed.
@@ -58,9 +64,14 @@ pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64)
     .button(view)
 }
 
-pub(crate) fn restore_button(view: &View<'_>, name: &str, backup: &str) -> Markup {
+pub(crate) fn restore_button(
+    view: &View<'_>,
+    kind: ActionKind,
+    name: &str,
+    backup: &str,
+) -> Markup {
     ActionRequest {
-        kind: ActionKind::Restore,
+        kind,
         name: name.to_owned(),
         number: 0,
         backup: backup.to_owned(),
@@ -69,12 +80,36 @@ pub(crate) fn restore_button(view: &View<'_>, name: &str, backup: &str) -> Marku
     .button(view)
 }
 
+/// Renders the button for a next step of a problem.
+pub(crate) fn repair_button(view: &View<'_>, repair: &Repair) -> Markup {
+    button(view, ActionKind::of_repair(repair.kind), &repair.subject, 0)
+}
+
 impl ActionKind {
+    fn of_repair(kind: RepairKind) -> Self {
+        match kind {
+            RepairKind::RestartService => Self::Restart,
+            RepairKind::ResumeService => Self::Resume,
+            RepairKind::PromoteService => Self::Promote,
+            RepairKind::RollBackService => Self::RollBack,
+            RepairKind::RollBackStack => Self::RollBackStack,
+            RepairKind::RestoreStack => Self::RestoreStack,
+            RepairKind::ActivateNode => Self::Activate,
+            RepairKind::BackUpVolume => Self::BackUp,
+            RepairKind::VerifyVolume => Self::Verify,
+            RepairKind::RestoreVolume => Self::Restore,
+            RepairKind::PromoteVolume => Self::PromoteCopy,
+            RepairKind::PromoteVolumeOfHostOff => Self::PromoteCopyOfHostOff,
+            RepairKind::StartJob => Self::StartJob,
+        }
+    }
+
     /// Returns the RPC, the label and the command.
     fn names(self) -> (Rpc, &'static str, &'static str) {
         match self {
             Self::Scale => (Rpc::UpdateService, "Scale", "service scale"),
             Self::Restart => (Rpc::UpdateService, "Restart", "service update --force"),
+            Self::Resume => (Rpc::ResumeRollout, "Resume", "service resume"),
             Self::Promote => (Rpc::PromoteService, "Promote", "service promote"),
             Self::RollBack => (Rpc::RollbackService, "Roll back", "service rollback"),
             Self::RollBackStack => (Rpc::DeployStack, "Roll back stack", "stack rollback"),
@@ -87,10 +122,11 @@ impl ActionKind {
             Self::BackUp => (Rpc::BackUpVolume, "Back up", "volume backup"),
             Self::Verify => (Rpc::VerifyVolume, "Verify", "volume verify"),
             Self::Restore => (Rpc::RestoreVolume, "Restore", "volume restore"),
+            Self::RestoreStack => (Rpc::RestoreStack, "Restore stack", "stack restore"),
             Self::PromoteCopy => (Rpc::PromoteVolume, "Promote", "volume promote"),
             Self::PromoteCopyOfHostOff => (
                 Rpc::PromoteVolume,
-                "Confirm that the host is off, and promote",
+                "Promote",
                 "volume promote --host-is-off",
             ),
             Self::StartJob => (Rpc::StartJob, "Run now", "job start"),
@@ -105,6 +141,7 @@ impl ActionKind {
         match self {
             Self::Scale => "With zero replicas, the service is offline.",
             Self::Restart => "A service whose only task has a volume is offline meanwhile.",
+            Self::Resume => "The rollout continues with the same version.",
             Self::Promote => "The version of the canaries replaces all other tasks.",
             Self::RollBack => {
                 "This undoes only the service's last change. The data in volumes stays as it is."
@@ -120,6 +157,9 @@ impl ActionKind {
             }
             Self::Restore => {
                 "The backup replaces the volume's data, including everything written since."
+            }
+            Self::RestoreStack => {
+                "The backup replaces the data of all these volumes, including everything written since."
             }
             Self::PromoteCopy => {
                 "The stack continues on its standby copy, and loses the writes that the copy lacks."
@@ -148,10 +188,14 @@ impl ActionRequest {
                 shell_word(context)
             )
         });
+        let has_backup = !self.backup.is_empty();
         let argument = match self.kind {
             ActionKind::Scale => "=".to_owned(),
             ActionKind::RollBackStack if self.number > 0 => format!(" {}", self.number),
-            ActionKind::Restore => format!(" --from {}", shell_word(&self.backup)),
+            ActionKind::Restore if has_backup => format!(" --from {}", shell_word(&self.backup)),
+            ActionKind::RestoreStack if has_backup => {
+                format!(" --backup {}", shell_word(&self.backup))
+            }
             _ => String::new(),
         };
         let command = format!(
@@ -159,9 +203,15 @@ impl ActionRequest {
             context.unwrap_or_default(),
             shell_word(&self.name)
         );
+        let confirmation = if self.kind == ActionKind::PromoteCopyOfHostOff {
+            "The host is off: promote"
+        } else {
+            label
+        };
         html! { @if view.may(rpc) {
             button.primary[self.kind == ActionKind::Promote] data-action=(serde_json::json!(self))
-                data-consequence=(self.kind.consequence()) data-command=(command) { (label) }
+                data-consequence=(self.kind.consequence()) data-command=(command)
+                data-confirmation=(confirmation) { (label) }
         } }
     }
 }

@@ -14,6 +14,8 @@ use crate::{
 /// Size of the drawing, which is stretched to its card.
 const WIDTH: f32 = 360.0;
 const HEIGHT: f32 = 100.0;
+/// A deployment is a tick below the axis, so it covers no data.
+const MARK_HEIGHT: f32 = 8.0;
 /// Number of columns with a tooltip or a deployment.
 const COLUMNS: u16 = 60;
 const CHARTS: [(&str, Quantity); 5] = [
@@ -298,7 +300,7 @@ fn chart(
                 path.line.errors d=(paths(series + 1).0) {}
             }
             @if let Some(bound) = bound { path.bound d={ "M0," (HEIGHT * (1.0 - bound / top)) "H" (WIDTH) } {} }
-            @for (at, _) in marks.values() { path.mark d={ "M" (axis.x(*at)) ",0V" (HEIGHT) } {} }
+            @for (at, _) in marks.values() { path.mark d={ "M" (axis.x(*at)) "," (HEIGHT) "v" (MARK_HEIGHT) } {} }
             @for column in points.chunk_by(|one, next| axis.column(one.at) == axis.column(next.at)) {
                 @let number = axis.column(column[0].at);
                 rect x=(f32::from(number) * width) width=(width) height=(HEIGHT) { title {

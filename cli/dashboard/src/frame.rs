@@ -2,7 +2,7 @@
 
 use maud::{DOCTYPE, Markup, html};
 use muster_proto::rights::Rpc;
-use muster_types::access::AccessRole;
+use muster_types::{access::AccessRole, problem::Incident};
 
 use crate::{location::path, view::View};
 
@@ -11,10 +11,10 @@ const SECTIONS: [(&str, &str); 12] = [
     ("stacks", "Stacks"),
     ("services", "Services"),
     ("jobs", "Jobs"),
-    ("nodes", "Nodes"),
     ("volumes", "Volumes"),
     ("routes", "Routes"),
     ("resources", "Resources"),
+    ("nodes", "Nodes"),
     ("check", "Host loss"),
     ("events", "Events"),
     ("access", "Access"),
@@ -99,6 +99,7 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
         .filter(|name| !name.contains("://"));
     let cluster = settings.cluster_name.or(context).or(settings.host);
     let segments = &view.location.segments;
+    let incident_count = Incident::group(&view.problems).len();
     html! {
         aside {
             button #skip { "Skip to the content" }
@@ -107,26 +108,30 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
                 "Muster"
                 @if let Some(name) = cluster { span.tag title=(name) { (name) } }
             }
-            nav aria-label="Sections" {
-                @for (segment, title) in SECTIONS {
-                    @if segment != "audit" || view.may(Rpc::ListAudit) {
-                        a href=(path(&[segment])) aria-current=[(segment == current).then_some("page")] {
-                            (title)
-                            @if segment.is_empty() && !view.problems.is_empty() {
-                                span #alarm { (view.problems.len()) }
+            // Only a narrow screen has this button. A wide one always shows the menu.
+            button #opener popovertarget="menu" {
+                "Menu" @if incident_count > 0 { span.alarm { (incident_count) } }
+            }
+            div #menu popover {
+                nav aria-label="Sections" {
+                    @for (segment, title) in SECTIONS {
+                        @if segment != "audit" || view.may(Rpc::ListAudit) {
+                            a href=(path(&[segment])) aria-current=[(segment == current).then_some("page")] {
+                                (title)
+                                @if segment.is_empty() && incident_count > 0 { span #alarm .alarm { (incident_count) } }
                             }
                         }
                     }
                 }
-            }
-            footer {
-                p {
-                    strong { (view.access.caller) }
-                    @if let Ok(role) = AccessRole::try_from(view.access.role()) { (role) }
-                    @if !view.access.stacks.is_empty() { " of " (view.access.stacks.join(", ")) }
+                footer {
+                    p {
+                        strong { (view.access.caller) }
+                        @if let Ok(role) = AccessRole::try_from(view.access.role()) { (role) }
+                        @if !view.access.stacks.is_empty() { " of " (view.access.stacks.join(", ")) }
+                    }
+                    button #theme .quiet { "Light/dark" }
+                    button #logout .quiet { "Sign out" }
                 }
-                button #theme .quiet { "Light/dark" }
-                button #logout .quiet { "Sign out" }
             }
         }
         main data-key=(path(&segments[..segments.len().min(2)])) data-path=(path(segments)) tabindex="-1" { (page) }

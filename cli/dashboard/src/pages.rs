@@ -1,9 +1,12 @@
-//! Finds the page of a URL. The first page says whether anything is wrong, and why.
+//! Finds the page of a URL. The first page has the incidents, then the applications, and then the hosts.
 
 mod access;
+mod addresses;
+mod applications;
 mod history;
 mod host_loss;
 mod hosts;
+mod incidents;
 mod jobs;
 mod node_status;
 mod nodes;
@@ -16,7 +19,7 @@ mod volumes;
 
 use maud::{Markup, html};
 use muster_proto::rights::Rpc;
-use muster_types::show::counted;
+use muster_types::{problem::Incident, show::counted};
 
 use crate::{
     chart,
@@ -61,10 +64,10 @@ fn overview(view: &View<'_>) -> Markup {
         .filter(|service| service.is_updating)
         .count();
     let exposed = view.cluster.exposed_credentials as usize;
-    let (tone, title) = match view.problems.len() {
+    let (tone, title) = match Incident::group(&view.problems).len() {
         0 if exposed > 0 => (Tone::Good, "Everything runs".to_owned()),
         0 => (Tone::Good, "All is well".to_owned()),
-        count => (Tone::Bad, counted(count, "problem")),
+        count => (Tone::Bad, counted(count, "incident")),
     };
     html! {
         header.page.verdict {
@@ -86,9 +89,9 @@ fn overview(view: &View<'_>) -> Markup {
                 }
             }
         }
-        (parts::problems(view, |_| true))
-        (hosts::picture(view, &services, usage.get(), None))
+        (incidents::cards(view, |_| true))
+        (applications::list(view))
+        (hosts::all(view, usage.get()))
         (chart::charts(view, &usage, &services, &chart::UsageBounds::of_hosts(view, &usage)))
-        (services::table(view, "Services", &services, usage.get()))
     }
 }

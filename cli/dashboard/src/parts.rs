@@ -3,15 +3,12 @@
 use maud::{Markup, Render, html};
 use muster_types::{
     container::ContainerSpec,
-    problem::{Incident, Problem, SubjectKind},
+    problem::{Problem, SubjectKind},
     show,
     time::Timestamp,
 };
 
 use crate::{location::path, view::View};
-
-/// Maximum number of incidents in a list, and of problems in each, unless the user wants all.
-const PROBLEMS_MAX: usize = 10;
 
 /// Each colour means one thing, and always comes with a word or a shape. The most urgent is first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,39 +125,6 @@ pub(crate) fn command_of(container: &ContainerSpec) -> String {
         .map(|word| show::shell_word(word))
         .collect::<Vec<_>>()
         .join(" ")
-}
-
-/// Lists each incident in which a problem concerns the page.
-pub(crate) fn problems(view: &View<'_>, concerns: impl Fn(&Problem) -> bool) -> Markup {
-    let mut all = Incident::group(&view.problems);
-    all.retain(|incident| incident.problems().any(&concerns));
-    for incident in &mut all {
-        incident.effects.sort_by_key(|effect| !concerns(effect));
-    }
-    let shown = if view.location.get("problems") == "all" {
-        usize::MAX
-    } else {
-        PROBLEMS_MAX
-    };
-    let is_cut = all.len() > shown || all.iter().any(|incident| incident.effects.len() >= shown);
-    html! { ul.problems {
-        @for incident in all.iter().take(shown) { li {
-            @if incident.needs_headline() { h2 { (incident.headline()) } }
-            @for (Problem { subject, cause, since, .. }, reason, next_step) in incident.entries().take(shown) { div {
-                header {
-                    strong {
-                        (sentence(subject.kind.as_str())) " "
-                        (link(&format!("{}s", subject.kind.as_str()), &subject.name))
-                    }
-                    (status((Tone::Bad, cause.kind().replace('-', " "))))
-                    @if let Some(since) = since { (ago(view, since.millis())) }
-                }
-                p { (sentence(&reason)) }
-                @if let Some(step) = next_step { p.muted { "Next: " (message(&step)) } }
-            } }
-        } }
-        @if is_cut { li { a href=(view.location.with("problems", "all")) { "Show all problems" } } }
-    } }
 }
 
 pub(crate) fn is_about(kind: SubjectKind, name: &str) -> impl Fn(&Problem) -> bool {

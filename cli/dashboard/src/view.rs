@@ -31,6 +31,8 @@ use crate::{
 pub(crate) const RENDER_INTERVAL: Duration = Duration::from_secs(10);
 /// For data that is loaded again with each change of the cluster.
 pub(crate) const ON_CHANGE: Range<Duration> = Duration::from_millis(200)..Duration::from_secs(10);
+/// The same for the lists of all routes and of all volumes, which most pages need.
+pub(crate) const ON_CHANGE_OF_LISTS: Range<Duration> = Duration::from_secs(1)..ON_CHANGE.end;
 
 type AnyResult = Result<Arc<dyn Any + Send + Sync>, String>;
 

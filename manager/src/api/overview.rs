@@ -239,6 +239,7 @@ fn of_service(
         tasks: tasks.collect(),
         waiting,
         has_schedule: service.schedule().is_some(),
+        ports: service.ports.iter().map(Into::into).collect(),
         nano_cpus_limit: limits.nano_cpus,
         memory_bytes_limit: state.cluster().map_or(limits.memory_bytes, |cluster| {
             muster_core::assign::limits_in_service(

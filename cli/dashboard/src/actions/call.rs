@@ -14,12 +14,15 @@ use super::{ActionKind, ActionRequest};
 pub(super) enum ActionCall {
     Update(Box<ServiceView>, Box<v1::UpdateServiceRequest>),
     RollBack(Box<ServiceView>, v1::RollbackServiceRequest),
+    Resume(Box<ServiceView>),
     Promote(Box<ServiceView>),
     RollBackStack(Box<v1::DeployStackRequest>),
     UpdateNode(v1::UpdateNodeRequest),
     BackUp(v1::BackUpVolumeRequest),
     Verify(v1::VerifyVolumeRequest),
     Restore(v1::RestoreVolumeRequest),
+    /// With the result of its dry run.
+    RestoreStack(Box<v1::RestoreStackResponse>, v1::RestoreStackRequest),
     PromoteCopy(Box<PromotionPlan>, v1::PromoteVolumeRequest),
     Job(JobVerb, v1::JobRequest),
 }
@@ -30,6 +33,50 @@ pub(super) enum JobVerb {
     Stop,
     Pause,
     Resume,
+}
+
+/// Returns the id of the volume's newest backup. The request names it, so a later one cannot replace the confirmed one.
+async fn newest_backup(daemon: &Daemon, name: &str) -> Result<String, Error> {
+    let request = v1::ListBackupsRequest {
+        name: name.to_owned(),
+        store: String::new(),
+    };
+    let listed = daemon.volumes().list_backups(request).await?.into_inner();
+    let newest = listed
+        .backups
+        .into_iter()
+        .rfind(|backup| backup.origin() == v1::stored_backup::Origin::Own);
+    match newest {
+        Some(backup) if backup.shrunk_from_bytes.is_none() => Ok(backup.id),
+        Some(_) => Err(Error::Failed(format!(
+            "the newest backup of {name} is far smaller than those before it; choose one on the volume's page"
+        ))),
+        None => Err(Error::Failed(format!(
+            "the store has no backup that {name} itself has made; the volume's page lists any others"
+        ))),
+    }
+}
+
+async fn prepare_stack_restore(
+    daemon: &Daemon,
+    request: &ActionRequest,
+) -> Result<ActionCall, Error> {
+    let dry_run = v1::RestoreStackRequest {
+        stack: request.name.clone(),
+        backup_id: request.backup.clone(),
+        is_dry_run: true,
+        ..Default::default()
+    };
+    let response = daemon.volumes().restore_stack(dry_run.clone()).await?;
+    let planned = response.into_inner();
+    let backup = planned.backup.clone().unwrap_or_default();
+    let restore = v1::RestoreStackRequest {
+        confirmed_ids: backup.backup_ids(),
+        backup_id: backup.id,
+        is_dry_run: false,
+        ..dry_run
+    };
+    Ok(ActionCall::RestoreStack(Box::new(planned), restore))
 }
 
 impl ActionCall {
@@ -60,9 +107,10 @@ impl ActionCall {
                 let update = PreparedUpdate::request(&service, &spec);
                 Self::Update(service.into(), update.into())
             }
+            ActionKind::Resume => Self::Resume(Box::new(daemon.service(&name).await?)),
             ActionKind::Promote | ActionKind::RollBack => {
                 let service = Box::new(daemon.service(&name).await?);
-                if service.template_version != number {
+                if number != 0 && service.template_version != number {
                     return Err(Error::Failed(
                         "the service has changed meanwhile; check its page, and try again"
                             .to_owned(),
@@ -104,11 +152,19 @@ impl ActionCall {
                 name,
                 ..Default::default()
             }),
-            ActionKind::Restore => Self::Restore(v1::RestoreVolumeRequest {
-                name,
-                backup_id: request.backup.clone(),
-                ..Default::default()
-            }),
+            ActionKind::Restore => {
+                let backup_id = if request.backup.is_empty() {
+                    newest_backup(daemon, &name).await?
+                } else {
+                    request.backup.clone()
+                };
+                Self::Restore(v1::RestoreVolumeRequest {
+                    name,
+                    backup_id,
+                    ..Default::default()
+                })
+            }
+            ActionKind::RestoreStack => prepare_stack_restore(daemon, request).await?,
             ActionKind::PromoteCopy | ActionKind::PromoteCopyOfHostOff => {
                 let volumes = daemon.list_volumes(Vec::new(), false).await?;
                 let promotion = PromotionPlan::of(&name, &volumes)?;
@@ -147,6 +203,14 @@ impl ActionCall {
                     .into_inner()
                     .warnings,
             ),
+            Self::Resume(service) => {
+                let request = v1::SteerRolloutRequest {
+                    id: service.id,
+                    version: service.version,
+                };
+                let response = control.resume_rollout(request).await?;
+                ("rest of the rollout", response.into_inner().warnings)
+            }
             Self::Promote(service) => {
                 let request = v1::SteerRolloutRequest {
                     id: service.id,
@@ -191,6 +255,10 @@ impl ActionCall {
                 "restore",
                 volumes.restore_volume(request).await?.into_inner().warnings,
             ),
+            Self::RestoreStack(_, request) => {
+                let response = volumes.restore_stack(request).await?;
+                ("restore", response.into_inner().warnings)
+            }
             Self::PromoteCopy(_, request) => {
                 volumes.promote_volume(request).await?;
                 ("promotion", Vec::new())

@@ -2,8 +2,12 @@
 
 use maud::{Markup, html};
 use muster_cli::{
-    commands::{service::dry_run::simulate, stack::deployment},
+    commands::{
+        service::dry_run::simulate,
+        stack::{deployment, restore},
+    },
     connect::Daemon,
+    environment::{CommandEnvironment, ProcessEnvironment},
     error::Error,
     preview,
     spec::difference,
@@ -69,7 +73,9 @@ pub(super) async fn of(daemon: &Daemon, call: &ActionCall) -> Result<ActionPlan,
         ActionCall::RollBack(service, request) => {
             of_service(daemon, service, Request::Rollback(request.clone())).await
         }
-        ActionCall::Promote(service) => of_promotion(daemon, service).await,
+        ActionCall::Resume(service) | ActionCall::Promote(service) => {
+            of_rollout(daemon, service).await
+        }
         ActionCall::RollBackStack(request) => of_stack(daemon, request).await,
         ActionCall::UpdateNode(request) => of_node(daemon, request).await,
         ActionCall::BackUp(request) => {
@@ -97,6 +103,15 @@ pub(super) async fn of(daemon: &Daemon, call: &ActionCall) -> Result<ActionPlan,
             )]))
         }
         ActionCall::Restore(request) => of_restore(daemon, request).await,
+        ActionCall::RestoreStack(planned, request) => {
+            let backup = planned.backup.clone().unwrap_or_default();
+            Ok(ActionPlan {
+                lines: restore::describe(&backup, ProcessEnvironment.now()),
+                warnings: planned.warnings.clone(),
+                // The lines have the ages of the backups.
+                essence: request.confirmed_ids.join(" "),
+            })
+        }
         ActionCall::PromoteCopy(promotion, request) => Ok(ActionPlan {
             // The lines have the copy's age, which grows while the user reads them.
             essence: request.standby_id.clone(),
@@ -117,7 +132,8 @@ async fn of_service(
     Ok(ActionPlan::new(fields.unwrap_or_default()).with_tasks(response))
 }
 
-async fn of_promotion(daemon: &Daemon, service: &ServiceView) -> Result<ActionPlan, Error> {
+/// Plans the rest of a rollout that is paused, or that waits for its promotion.
+async fn of_rollout(daemon: &Daemon, service: &ServiceView) -> Result<ActionPlan, Error> {
     let fields = service
         .previous
         .iter()

@@ -8,6 +8,7 @@ use muster_types::{
     problem::ProblemCause,
 };
 
+use super::incidents;
 use crate::{
     parts::{self, Tone},
     table::{Cell, table},
@@ -52,7 +53,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
     ]);
     html! {
         (parts::header("Access", None, "Who may do what", ""))
-        (parts::problems(view, |problem| {
+        (incidents::cards(view, |problem| {
             matches!(problem.cause, ProblemCause::TokenExpires { .. } | ProblemCause::WebhookFailed { .. })
         }))
         (own)

@@ -28,6 +28,8 @@ const PHASES: [Phase; 6] = [
 ];
 
 type PlacedTask<'a> = (&'a v1::ServiceOverview, &'a v1::TaskOverview);
+/// A node with its name, and its tasks.
+type HostTasks<'a> = ((&'a str, &'a v1::Node), Vec<PlacedTask<'a>>);
 
 pub(super) fn phase(phase: Phase) -> (Tone, &'static str) {
     match phase {
@@ -58,16 +60,43 @@ pub(super) fn by_node<'a>(
     tasks
 }
 
-pub(super) fn picture(
+/// Renders every host with all its tasks.
+pub(super) fn all(view: &View<'_>, usage: Option<&v1::UsageHistory>) -> Markup {
+    let mut tasks = by_node(view, &view.cluster.services);
+    let unplaced = tasks.pop().unwrap_or_default();
+    let hosts = node_status::all(view).zip(tasks).collect();
+    picture(view, hosts, unplaced, usage, None)
+}
+
+/// Renders the hosts that have tasks of these services, or nothing if there are no tasks.
+pub(super) fn of_services(
     view: &View<'_>,
     services: &[&v1::ServiceOverview],
     usage: Option<&v1::UsageHistory>,
     stack: Option<&str>,
 ) -> Markup {
     let mut tasks = by_node(view, services.iter().copied());
-    let has_names = tasks.iter().all(|tasks| tasks.len() <= NAMED_MAX);
     let unplaced = tasks.pop().unwrap_or_default();
-    let mut hosts: Vec<_> = node_status::all(view).zip(tasks).collect();
+    let hosts: Vec<_> = node_status::all(view)
+        .zip(tasks)
+        .filter(|(_, tasks)| !tasks.is_empty())
+        .collect();
+    if hosts.is_empty() && unplaced.is_empty() {
+        return Markup::default();
+    }
+    picture(view, hosts, unplaced, usage, stack)
+}
+
+/// The names of tasks lack the prefix of `stack`.
+fn picture(
+    view: &View<'_>,
+    mut hosts: Vec<HostTasks<'_>>,
+    unplaced: Vec<PlacedTask<'_>>,
+    usage: Option<&v1::UsageHistory>,
+    stack: Option<&str>,
+) -> Markup {
+    let has_names =
+        unplaced.len() <= NAMED_MAX && hosts.iter().all(|(_, tasks)| tasks.len() <= NAMED_MAX);
     if hosts.len() > HOSTS_MAX {
         hosts.sort_by_cached_key(|((name, node), tasks)| {
             (

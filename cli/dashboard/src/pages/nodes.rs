@@ -5,7 +5,7 @@ use muster_proto::v1::Availability;
 use muster_types::{problem::SubjectKind, show};
 
 use super::{
-    hosts,
+    hosts, incidents,
     node_status::{all, role, shares, state},
 };
 use crate::{
@@ -48,7 +48,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             parts::message("`muster join-token worker` prints the command that adds one."),
             ""
         ))
-        (parts::problems(view, |problem| problem.subject.kind == SubjectKind::Node))
+        (incidents::cards(view, |problem| problem.subject.kind == SubjectKind::Node))
         (table(view, "All nodes", &columns, "", rows.collect()))
     }
 }
@@ -124,7 +124,7 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
             format!("Node · {} · {}", role(node), node.address),
             button(view, action, name, 0)
         ))
-        (parts::problems(view, is_about(SubjectKind::Node, name)))
+        (incidents::cards(view, is_about(SubjectKind::Node, name)))
         (chart::charts(view, &usage, &services, &chart::UsageBounds::of_hosts(view, &usage)))
         (table(view, "Services", &["Name", "Status", "Tasks", "CPU", "Memory"], "No task runs here.", rows.collect()))
         (parts::section("Details", "", details))

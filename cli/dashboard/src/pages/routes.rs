@@ -3,7 +3,9 @@
 use maud::{Markup, html};
 use muster_cli::commands::cert;
 use muster_proto::v1;
+use muster_types::problem::SiteState;
 
+use super::addresses::{self, Address};
 use crate::{
     chart::Quantity,
     parts::{self, Tone},
@@ -21,35 +23,15 @@ fn certificate_state<'a>(view: &View<'_>, certificate: &v1::CertificateInfo) -> 
 }
 
 fn name<'a>(view: &View<'_>, route: &v1::RouteInfo) -> Cell<'a> {
-    let host = &route.host;
-    let path = &route.path;
-    let settings = view.load((), ON_CHANGE.end..ON_CHANGE.end, |daemon, ()| async move {
-        daemon.routing_settings().await
-    });
-    let is_plain = !host.is_empty()
-        && !host.contains(['*', ':'])
-        && (path.is_empty() || path.starts_with('/'));
-    let url = match (settings.get().filter(|_| is_plain), &route.certificate) {
-        (Some(ports), Some(_)) => format!("https://{host}:{}{path}", ports.https_port()),
-        (Some(ports), None) => format!("http://{host}:{}{path}", ports.http_port()),
-        _ => return Cell::text(format!("{host}{path}")),
-    };
-    Cell::Url(url, format!("{host}{path}").into())
+    let name = addresses::site_of(route);
+    match addresses::url(view, route) {
+        Some(url) => Cell::Url(url, name.into()),
+        None => Cell::text(name),
+    }
 }
 
 pub(super) fn list(view: &View<'_>) -> Markup {
-    let routes = view.load(
-        v1::ListRoutesRequest::default(),
-        ON_CHANGE,
-        |daemon, request| async move {
-            Ok(daemon
-                .routes()
-                .list_routes(request)
-                .await?
-                .into_inner()
-                .routes)
-        },
-    );
+    let routes = addresses::load_routes(view);
     let routes = routes.show(|routes| {
         // The access host has a second route for RPCs.
         let host = view
@@ -61,10 +43,14 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             .iter()
             .filter(|route| Some(&route.host) != host || route.path.len() <= 1);
         let rows = shown.map(|route| {
+            let site_state = Address::Route(route).state(&view.problems);
             let state = match (&route.problem, route.ready_tasks) {
                 (Some(_), _) => (Tone::Bad, "closed".to_owned()),
                 _ if !route.redirect.is_empty() => (Tone::Good, "redirect".to_owned()),
                 (None, 0) => (Tone::Bad, "no tasks".to_owned()),
+                _ if site_state != SiteState::Serving => {
+                    (Tone::Bad, site_state.as_str().to_owned())
+                }
                 (None, count) => (Tone::Good, format!("{count} ready")),
             };
             let has_page = view

@@ -5,16 +5,24 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use muster_cli::{
     format::text::Truncate,
+    spec::difference,
     view::{ServiceView, TaskView},
 };
 use muster_proto::rights::Rpc;
 use muster_proto::v1::{self, task_overview::Phase};
 use muster_types::{
-    mount::MountSource, problem::SubjectKind, rollout::RolloutState, service::Mode, show,
+    mount::MountSource,
+    problem::SubjectKind,
+    rollout::RolloutState,
+    service::{Mode, ServiceSpec},
+    show,
     task_state::TaskState,
 };
 
-use super::{hosts, jobs, stacks, tasks};
+use super::{
+    applications::{self, RoutesAndVolumes},
+    hosts, incidents, jobs, stacks, tasks, volumes,
+};
 use crate::{
     actions::{ActionKind, button},
     chart::{self, Quantity},
@@ -27,7 +35,7 @@ use crate::{
 /// Maximum number of tasks that the terminal offers.
 const CHOICES_MAX: usize = 200;
 
-fn state(service: &v1::ServiceOverview, has_problem: bool) -> (Tone, &'static str) {
+pub(super) fn state(service: &v1::ServiceOverview, has_problem: bool) -> (Tone, &'static str) {
     match (service.is_job, service.running >= service.desired) {
         _ if has_problem => (Tone::Bad, "problem"),
         _ if service.is_updating => (Tone::Busy, "updating"),
@@ -148,15 +156,18 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     let body = match tab {
         [] => html! {
             @let usage = chart::usage(view, &[summary], "");
-            (parts::problems(view, &concerns))
+            @let loaded = RoutesAndVolumes::load(view);
+            (incidents::cards(view, &concerns))
             @if is_failing { (tasks::evidence(view, summary)) }
             @if has_problem { (logs(true)) }
+            (applications::addresses_section(view, &loaded.addresses_of(summary), &[summary]))
             @if summary.has_schedule { (jobs::runs(view, summary)) }
-            @if let Some(service) = service.get() { (rollout(view, service, summary)) }
+            @if let Some(service) = service.get() { (rollout(view, service, summary)) (later_change(service)) }
             (tasks::list(view, summary))
-            @if !summary.tasks.is_empty() { (hosts::picture(view, &[summary], usage.get(), summary.stack.as_deref())) }
+            (volumes::section(view, &loaded.volumes_of(summary)))
             (chart::charts(view, &usage, &[summary], &chart::UsageBounds::of_services(&[summary])))
             @if !has_problem { (logs(true)) }
+            (hosts::of_services(view, &[summary], usage.get(), summary.stack.as_deref()))
             (parts::section("Details", "", service.show(details)))
         },
         ["logs"] => logs(false),
@@ -192,6 +203,27 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
             (terminal(name, tasks::load(view, summary).get().map_or(&[], Vec::as_slice)))
         } }
     })
+}
+
+/// Returns whether the change has begun a rollout. Any other change is later than the service's last rollout.
+fn replaces_tasks(previous: &ServiceSpec, current: &ServiceSpec) -> bool {
+    !current.is_of(&previous.template())
+}
+
+/// Renders the service's last change if that has replaced no task.
+fn later_change(service: &ServiceView) -> Markup {
+    let Some(previous) = &service.previous else {
+        return Markup::default();
+    };
+    let lines = difference::services(previous, &service.spec);
+    if lines.is_empty() || replaces_tasks(previous, &service.spec) {
+        return Markup::default();
+    }
+    parts::section(
+        "Last change",
+        "",
+        html! { div.card { (parts::lines(lines)) } },
+    )
 }
 
 fn rollout(view: &View<'_>, service: &ServiceView, summary: &v1::ServiceOverview) -> Markup {
@@ -232,7 +264,9 @@ fn rollout(view: &View<'_>, service: &ServiceView, summary: &v1::ServiceOverview
                     aria-label="Tasks of the new version" {}
             }
             @if let Some(previous) = &service.previous {
-                (parts::lines(muster_cli::spec::difference::services(previous, &service.spec)))
+                @if replaces_tasks(previous, &service.spec) {
+                    (parts::lines(difference::services(previous, &service.spec)))
+                }
             }
             @for failure in &rollout.failures {
                 p { strong { (name) "." (failure.slot) ": " } (failure.error) }

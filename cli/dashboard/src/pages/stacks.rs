@@ -1,11 +1,9 @@
-//! The dashboard's list of stacks, and the page of one stack with its tabs for the summary, the revisions and the logs.
+//! The dashboard's list of stacks, and the page of one stack with its tabs for the summary, revisions, backups and logs.
 //!
 //! [`crate::pages`] calls this module each time a tab of the browser is rendered. The functions here only read: they
 //! use the overview in the [`View`], and request anything else through [`View::load`].
 //!
 //! A stack is shown if it has services or revisions. One that another client has deployed has no revisions.
-
-use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use muster_cli::{commands::stack::history, connect::Daemon, error::Error, spec::difference};
@@ -14,14 +12,16 @@ use muster_proto::v1::{
     stack_change::{Kind, Operation},
     stack_revision::Status,
 };
-use muster_types::{service::ServiceSpec, show};
+use muster_types::{problem::Problem, service::ServiceSpec, show};
 
-use super::{hosts, services, tasks};
+use super::{
+    applications::{self, Application, RoutesAndVolumes, revision_state},
+    hosts, incidents, services, tasks, volumes,
+};
 use crate::{
-    actions::{ActionKind, button},
+    actions::{ActionKind, button, restore_button},
     chart::{self, Quantity},
-    logs,
-    parts::{self, Tone},
+    logs, parts,
     table::{Cell, table},
     view::{ON_CHANGE, View},
 };
@@ -29,106 +29,47 @@ use crate::{
 /// Maximum number of objects whose changes are listed.
 const CHANGES_MAX: usize = 200;
 
-/// The parts of the cluster's overview that belong to one stack.
-#[derive(Default)]
-struct StackSummary<'a> {
-    services: Vec<&'a v1::ServiceOverview>,
-    /// The revisions that are kept, the oldest first.
-    revisions: &'a [v1::StackRevision],
-    has_problem: bool,
-}
-
-/// Groups the overview by the names of the stacks.
-fn stacks_by_name<'a>(view: &View<'a>) -> BTreeMap<&'a str, StackSummary<'a>> {
-    let mut stacks = BTreeMap::<_, StackSummary<'_>>::new();
-    for service in &view.cluster.services {
-        if let Some(name) = service.stack.as_deref() {
-            stacks.entry(name).or_default().services.push(service);
-        }
+/// Returns the service whose failures the summary shows. That is the service which has failed the latest deployment, or
+/// else the first one whose tasks are failing.
+fn failing_service<'a>(
+    view: &View<'_>,
+    stack: &Application<'a>,
+) -> Option<&'a v1::ServiceOverview> {
+    if stack.has_problem
+        && let Some(latest) = stack.revisions.last()
+        && let Some(failure) = &latest.failure
+        && let Some(service) = stack
+            .services
+            .iter()
+            .find(|service| service.name == failure.name)
+    {
+        return Some(service);
     }
-    for stack in &view.cluster.stacks {
-        stacks.entry(&stack.name).or_default().revisions = &stack.revisions;
-    }
-    let names_with_problems = view
-        .problems
+    stack
+        .services
         .iter()
-        .filter_map(|problem| problem.stack.as_deref());
-    for name in names_with_problems {
-        if let Some(stack) = stacks.get_mut(name) {
-            stack.has_problem = true;
-        }
-    }
-    stacks
-}
-
-fn revision_state(revision: &v1::StackRevision) -> (Tone, &'static str) {
-    let tone = match revision.status() {
-        Status::Deploying | Status::RollingBack => Tone::Busy,
-        Status::Deployed if revision.failure.is_some() => Tone::Bad,
-        Status::Deployed => Tone::Good,
-        Status::Failed | Status::RolledBack | Status::RollbackFailed => Tone::Bad,
-        Status::Cancelled | Status::Unspecified => Tone::Idle,
-    };
-    (tone, history::status(revision))
-}
-
-impl<'a> StackSummary<'a> {
-    /// Returns the stack's status. A deployment in progress takes precedence over a problem.
-    fn state(&self) -> (Tone, &'static str) {
-        if let Some(latest) = self.revisions.last() {
-            let (tone, status) = revision_state(latest);
-            if tone == Tone::Busy {
-                return (tone, status);
-            }
-        }
-        let (running, desired) = services::task_counts(&self.services);
-        if self.has_problem {
-            (Tone::Bad, "problem")
-        } else if running < desired {
-            (Tone::Busy, "starting")
-        } else if desired > 0 {
-            (Tone::Good, "running")
-        } else if self.has_waiting_service() {
-            (Tone::Idle, "waiting")
-        } else {
-            (Tone::Idle, "stopped")
-        }
-    }
-
-    fn has_waiting_service(&self) -> bool {
-        self.services
-            .iter()
-            .any(|service| service.waiting > 0 || service.has_schedule)
-    }
-
-    /// Returns the service whose failures the summary shows. That is the service which has failed the latest
-    /// deployment, or else the first one whose tasks are failing.
-    fn failing_service(&self, view: &View<'_>) -> Option<&'a v1::ServiceOverview> {
-        if self.has_problem
-            && let Some(latest) = self.revisions.last()
-            && let Some(failure) = &latest.failure
-            && let Some(service) = self
-                .services
-                .iter()
-                .find(|service| service.name == failure.name)
-        {
-            return Some(service);
-        }
-        self.services
-            .iter()
-            .copied()
-            .find(|service| tasks::are_failing(view, &service.name))
-    }
+        .copied()
+        .find(|service| tasks::are_failing(view, &service.name))
 }
 
 /// Renders the list of all stacks.
 pub(super) fn list(view: &View<'_>) -> Markup {
     let usage = chart::usage(view, &[], "");
-    let rows = stacks_by_name(view)
-        .into_iter()
-        .map(|(name, stack)| stack_row(name, &stack, usage.get()));
+    let loaded = RoutesAndVolumes::load(view);
+    let applications = loaded.applications(view);
+    let rows = applications
+        .iter()
+        .filter(|application| application.is_stack)
+        .map(|stack| stack_row(view, stack, usage.get()));
     let columns = [
-        "Name", "Status", "Services", "Tasks", "CPU", "Memory", "Requests", "Revision", "Deployed",
+        "Name",
+        "Status",
+        "Services",
+        "Tasks",
+        "CPU",
+        "Memory",
+        "Requests",
+        "Last release",
     ];
     html! {
         (parts::header("Stacks", None, "Applications that were deployed from Compose files", ""))
@@ -143,45 +84,47 @@ pub(super) fn list(view: &View<'_>) -> Markup {
 }
 
 fn stack_row<'a>(
-    name: &'a str,
-    stack: &StackSummary<'_>,
+    view: &View<'_>,
+    stack: &Application<'a>,
     usage: Option<&v1::UsageHistory>,
 ) -> Vec<Cell<'a>> {
     let [cpu, memory, requests] = services::usage_cells(&stack.services, usage);
     let (running, desired) = services::task_counts(&stack.services);
-    let latest = stack.revisions.last();
+    let (released_at, release) = stack.last_release(view).unwrap_or_default();
     vec![
-        Cell::Link("stacks", name),
-        Cell::status(stack.state()),
+        Cell::Link("stacks", stack.name),
+        Cell::status(stack.state(&view.problems)),
         Cell::Number(Some(stack.services.len() as f32), Quantity::Whole),
         Cell::Count(running, desired),
         cpu,
         memory,
         requests,
-        Cell::Number(latest.map(|latest| latest.number as f32), Quantity::Whole),
-        Cell::Ago(latest.map(|latest| latest.created_at)),
+        Cell::Custom(released_at, release),
     ]
 }
 
 /// Renders the page of one stack. `tab` is the rest of the path after the stack's name. Returns `None` if there is no
 /// such stack or tab.
 pub(super) fn detail(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
-    let stack = stacks_by_name(view).remove(name)?;
+    let loaded = RoutesAndVolumes::load(view);
+    let stack = loaded
+        .applications(view)
+        .into_iter()
+        .find(|application| application.is_stack && application.name == name)?;
     let body = match tab {
-        [] => summary_tab(view, name, &stack),
+        [] => summary_tab(view, &stack),
         ["revisions"] => revisions_tab(view, name, stack.revisions),
+        ["backups"] => backups_tab(view, &stack),
         ["logs"] => logs_tab(view, name),
         _ => return None,
     };
     let subtitle = html! {
         "Stack · " (show::counted(stack.services.len(), "service"))
-        @if let Some(latest) = stack.revisions.last() {
-            " · revision " (latest.number) ", " (parts::ago(view, latest.created_at))
-        }
+        @if let Some((_, release)) = stack.last_release(view) { " · " (release) }
     };
     Some(html! {
-        (parts::header(name, Some(stack.state()), subtitle, rollback_button(view, name)))
-        (parts::tabs(view, &["Summary", "Revisions", "Logs"]))
+        (parts::header(name, Some(stack.state(&view.problems)), subtitle, rollback_button(view, name)))
+        (parts::tabs(view, &["Summary", "Revisions", "Backups", "Logs"]))
         (body)
     })
 }
@@ -196,17 +139,82 @@ pub(super) fn rollback_button(view: &View<'_>, name: &str) -> Markup {
     html! { @if has_earlier_revision { (button(view, ActionKind::RollBackStack, name, 0)) } }
 }
 
-fn summary_tab(view: &View<'_>, name: &str, stack: &StackSummary<'_>) -> Markup {
+fn summary_tab(view: &View<'_>, stack: &Application<'_>) -> Markup {
     let usage = chart::usage(view, &stack.services, "");
+    let concerns = |problem: &Problem| problem.stack.as_deref() == Some(stack.name);
     html! {
-        (parts::problems(view, |problem| problem.stack.as_deref() == Some(name)))
-        @if let Some(service) = stack.failing_service(view) { (tasks::evidence(view, service)) }
-        (hosts::picture(view, &stack.services, usage.get(), Some(name)))
+        (incidents::cards(view, concerns))
+        @if let Some(service) = failing_service(view, stack) { (tasks::evidence(view, service)) }
+        (applications::addresses_section(view, &stack.addresses, &stack.services))
+        (services::table(view, "Services", &stack.services, usage.get()))
+        (volumes::section(view, &stack.volumes))
         @if !stack.services.is_empty() {
             (chart::charts(view, &usage, &stack.services, &chart::UsageBounds::of_services(&stack.services)))
         }
-        (services::table(view, "Services", &stack.services, usage.get()))
+        (hosts::of_services(view, &stack.services, usage.get(), Some(stack.name)))
     }
+}
+
+/// Renders the backups of the whole stack, the newest first.
+fn backups_tab(view: &View<'_>, stack: &Application<'_>) -> Markup {
+    if stack.volumes.is_empty() {
+        return parts::empty("The stack has no volumes.");
+    }
+    let request = v1::ListStackBackupsRequest {
+        stack: stack.name.to_owned(),
+        store: String::new(),
+    };
+    // The time of the last backup is part of the key, so a new backup loads the list again at once.
+    let last_backup_at = stack
+        .volumes
+        .iter()
+        .filter_map(|volume| volume.backup.as_ref()?.succeeded_at)
+        .max();
+    let key = (request, last_backup_at);
+    let response = view.load(
+        key,
+        volumes::SLOW_REFRESH,
+        |daemon, (request, _)| async move {
+            let response = daemon.volumes().list_stack_backups(request).await?;
+            Ok(response.into_inner())
+        },
+    );
+    response.show(|response| {
+        let rows = response
+            .backups
+            .iter()
+            .rev()
+            .map(|backup| backup_row(view, stack.name, backup));
+        let columns = ["ID", "Created", "Age", "Size", "Volumes", ""];
+        html! {
+            @for warning in &response.warnings { p.bad { (parts::sentence(warning)) } }
+            (table(view, "Backups", &columns, "No backups yet.", rows.collect()))
+        }
+    })
+}
+
+fn backup_row<'a>(view: &View<'_>, stack_name: &str, backup: &'a v1::StackBackup) -> Vec<Cell<'a>> {
+    let size_bytes: u64 = backup.backups().map(|part| part.size_bytes).sum();
+    let names: Vec<&str> = backup
+        .parts
+        .iter()
+        .map(|part| part.volume.as_str())
+        .collect();
+    let mut contents = names.join(", ");
+    if !backup.missing.is_empty() {
+        contents = format!("{contents}; without {}", backup.missing.join(", "));
+    }
+    vec![
+        Cell::text(backup.short_id()),
+        Cell::Time(Some(backup.created_at())),
+        Cell::Ago(Some(backup.created_at())),
+        Cell::Number(Some(size_bytes as f32), Quantity::Bytes),
+        Cell::Message(contents.into()),
+        Cell::Custom(
+            0,
+            restore_button(view, ActionKind::RestoreStack, stack_name, &backup.id),
+        ),
+    ]
 }
 
 fn logs_tab(view: &View<'_>, name: &str) -> Markup {

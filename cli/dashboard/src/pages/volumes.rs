@@ -4,7 +4,7 @@
 //! volumes, so they are requested through [`View::load`]. Sizes and the contents of a store are expensive to get. They
 //! are loaded separately and rarely, and the rest of a page does not wait for them.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
 use maud::{Markup, html};
 use muster_cli::{
@@ -19,16 +19,17 @@ use muster_proto::v1::{
 };
 use muster_types::problem::SubjectKind;
 
+use super::incidents;
 use crate::{
     actions::{ActionKind, button, restore_button},
     chart::Quantity,
     parts::{self, Tone, is_about},
     table::{Cell, table},
-    view::{Loaded, ON_CHANGE, View},
+    view::{Loaded, ON_CHANGE_OF_LISTS, View},
 };
 
 /// Interval between two requests for sizes, which make nodes walk their volumes, or for the backups in a store.
-const SLOW_REFRESH: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(300);
+pub(super) const SLOW_REFRESH: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(300);
 
 /// The size of each volume in bytes, by its name. A volume that has not been measured has no entry.
 type VolumeSizes = BTreeMap<String, f32>;
@@ -54,8 +55,8 @@ fn volume_size(sizes: &Loaded<VolumeSizes>, volume: &v1::Volume) -> Option<f32> 
 
 /// Loads all volumes without their sizes. The page of one volume uses this list too, because the leader responds to a
 /// request for all volumes without waiting for a node that does not respond.
-fn load_volumes(view: &View<'_>) -> Loaded<Vec<v1::Volume>> {
-    view.load((), ON_CHANGE, |daemon, ()| async move {
+pub(super) fn load_volumes(view: &View<'_>) -> Loaded<Vec<v1::Volume>> {
+    view.load((), ON_CHANGE_OF_LISTS, |daemon, ()| async move {
         daemon.list_volumes(Vec::new(), false).await
     })
 }
@@ -114,6 +115,58 @@ fn standby_state(volume: &v1::Volume) -> (Tone, String) {
     (tone, standby::summary(status))
 }
 
+/// Returns the state of the worst backup among an application's volumes. Of equal states, the oldest counts.
+pub(super) fn oldest_backup<'a>(view: &View<'_>, volumes: &[&v1::Volume]) -> Cell<'a> {
+    let mut states = Vec::new();
+    for volume in volumes {
+        let state = backup_state(view, volume);
+        if let Some(backup) = &volume.backup
+            && state.0 != Tone::Idle
+        {
+            let age_ms = view
+                .now
+                .millis()
+                .saturating_sub(backup.succeeded_at.unwrap_or(0));
+            states.push((state, age_ms));
+        }
+    }
+    worst_protection(states, volumes.len(), "never")
+}
+
+/// Like [`oldest_backup`], for standby copies.
+pub(super) fn oldest_standby<'a>(volumes: &[&v1::Volume]) -> Cell<'a> {
+    let mut states = Vec::new();
+    for volume in volumes {
+        if let Some(status) = &volume.standby {
+            states.push((standby_state(volume), status.age_ms.unwrap_or(u64::MAX)));
+        }
+    }
+    worst_protection(states, volumes.len(), "none")
+}
+
+/// `states` has a state and an age in milliseconds for each volume that has the protection.
+fn worst_protection<'a>(
+    states: Vec<((Tone, String), u64)>,
+    volume_count: usize,
+    if_unprotected: &'static str,
+) -> Cell<'a> {
+    if volume_count == 0 {
+        return Cell::Ago(None);
+    }
+    let protected_count = states.len();
+    let worst = states
+        .into_iter()
+        .min_by_key(|((tone, _), age_ms)| (*tone, Reverse(*age_ms)));
+    match worst {
+        None => Cell::status((Tone::Idle, if_unprotected)),
+        Some((state, _)) if protected_count == volume_count => Cell::status(state),
+        Some(((tone, words), _)) => Cell::status((
+            tone,
+            format!("{words} ({protected_count} of {volume_count} volumes)"),
+        )),
+    }
+}
+
 fn verification_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
     let backup = volume.backup.as_ref();
     let Some(verification) = backup.and_then(|backup| backup.verification.as_ref()) else {
@@ -160,18 +213,35 @@ fn promote_button(view: &View<'_>, volume: &v1::Volume) -> Markup {
 pub(super) fn list(view: &View<'_>) -> Markup {
     let sizes = load_sizes(view, Vec::new());
     let volumes = load_volumes(view);
-    let content = volumes.show(|volumes| volumes_table(view, volumes, &sizes));
+    let content = volumes.show(|volumes| {
+        let volumes: Vec<_> = volumes.iter().collect();
+        volumes_table(view, "All volumes", &volumes, &sizes)
+    });
     html! {
         (parts::header("Volumes", None, "Where the data is, and when it was last backed up", ""))
-        (parts::problems(view, |problem| problem.subject.kind == SubjectKind::Volume))
+        (incidents::cards(view, |problem| problem.subject.kind == SubjectKind::Volume))
         (content)
     }
 }
 
-/// Position of the column of standby copies. The table has it only if a volume has a standby.
-const STANDBY_COLUMN: usize = 5;
+/// Renders the volumes of a stack or a service, or nothing if it has none.
+pub(super) fn section(view: &View<'_>, volumes: &[&v1::Volume]) -> Markup {
+    if volumes.is_empty() {
+        return Markup::default();
+    }
+    let names = volumes.iter().map(|volume| volume.name.clone()).collect();
+    volumes_table(view, "Volumes", volumes, &load_sizes(view, names))
+}
 
-fn volumes_table(view: &View<'_>, volumes: &[v1::Volume], sizes: &Loaded<VolumeSizes>) -> Markup {
+/// Position of the column of standby copies. The table has it only if a volume has a standby.
+const STANDBY_COLUMN: usize = 7;
+
+fn volumes_table(
+    view: &View<'_>,
+    title: &str,
+    volumes: &[&v1::Volume],
+    sizes: &Loaded<VolumeSizes>,
+) -> Markup {
     let mut rows: Vec<_> = volumes
         .iter()
         .map(|volume| volume_row(view, volume, volume_size(sizes, volume)))
@@ -184,7 +254,6 @@ fn volumes_table(view: &View<'_>, volumes: &[v1::Volume], sizes: &Loaded<VolumeS
         "Services",
         "Last backup",
         "Verified",
-        "Next backup",
         "",
     ];
     if volumes.iter().any(|volume| volume.standby.is_some()) {
@@ -195,7 +264,7 @@ fn volumes_table(view: &View<'_>, volumes: &[v1::Volume], sizes: &Loaded<VolumeS
     }
     table(
         view,
-        "All volumes",
+        title,
         &columns,
         "No volumes yet. A service creates one when it first mounts it.",
         rows,
@@ -208,10 +277,9 @@ fn volume_row<'a>(view: &View<'_>, volume: &'a v1::Volume, size: Option<f32>) ->
         Cell::status(state(volume)),
         Cell::Link("nodes", &volume.node_name),
         Cell::Number(size, Quantity::Bytes),
-        Cell::text(volume.services.join(", ")),
+        Cell::Message(volume.services.join(", ").into()),
         Cell::status(backup_state(view, volume)),
         Cell::status(verification_state(view, volume)),
-        Cell::Time(volume.backup.as_ref().and_then(|backup| backup.next_at)),
         Cell::Custom(
             0,
             html! { (promote_button(view, volume)) (backup_button(view, volume)) },
@@ -240,7 +308,7 @@ pub(super) fn detail(view: &View<'_>, name: &str) -> Option<Markup> {
     };
     Some(html! {
         (parts::header(name, Some(state(volume)), "Volume", actions))
-        (parts::problems(view, is_about(SubjectKind::Volume, name)))
+        (incidents::cards(view, is_about(SubjectKind::Volume, name)))
         (parts::section("Details", "", facts))
         (stored_backups(view, name, &backup_status))
     })
@@ -287,6 +355,10 @@ fn volume_facts(
         ("Failover", failover),
         ("Lost period", lost_period),
         ("Last backup", parts::status(backup_state(view, volume))),
+        (
+            "Next backup",
+            backup_status.next_at.map(parts::time).unwrap_or_default(),
+        ),
         ("Verified", parts::status(verification_state(view, volume))),
         ("Store", html! { (backup_status.store) }),
         ("Schedule", html! { (backup_status.schedule) }),
@@ -349,7 +421,10 @@ fn backup_row<'a>(
     let action = if backup.is_dump {
         Cell::Message("load a dump with `volume restore --from`".into())
     } else {
-        Cell::Custom(0, restore_button(view, volume_name, &backup.id))
+        Cell::Custom(
+            0,
+            restore_button(view, ActionKind::Restore, volume_name, &backup.id),
+        )
     };
     vec![
         Cell::text(backup.short_id()),

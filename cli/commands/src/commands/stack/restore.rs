@@ -98,7 +98,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Returns a line for each volume that is replaced, and what holds for all of them.
-fn describe(backup: &v1::StackBackup, now: Timestamp) -> Vec<String> {
+#[must_use]
+pub fn describe(backup: &v1::StackBackup, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     for part in &backup.parts {
         let Some(stored) = &part.backup else {
