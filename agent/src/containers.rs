@@ -107,7 +107,7 @@ impl Containers {
             .map_err(|_invalid| Status::invalid_argument(format!("{task:?} is not a task's id")))?;
         self.directory.get(task).ok_or_else(|| {
             Status::not_found(format!(
-                "task {task} has no container; `muster service ps` shows its state"
+                "task {task} has no container; `muster service ps SERVICE` shows its state"
             ))
         })
     }
@@ -374,7 +374,7 @@ pub(crate) fn rejected(error: &ExecutorError) -> Status {
     match error {
         ExecutorError::Unavailable(_) => Status::unavailable(error.to_string()),
         ExecutorError::Gone => Status::not_found(
-            "the task's container is gone; `muster service ps` shows the task that replaces it",
+            "the task's container is gone; `muster service ps SERVICE` shows the task that replaces it",
         ),
         ExecutorError::Rejected(_) | ExecutorError::Failed(_) => {
             Status::failed_precondition(error.to_string())

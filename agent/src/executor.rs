@@ -143,7 +143,7 @@ pub(crate) fn check(assignment: &Assignment) -> Result<()> {
     // placeholders get on this node.
     Err(ExecutorError::Rejected(format!(
         "the host name {hostname} is longer than {HOSTNAME_BYTES_MAX} characters; shorten it with \
-         `muster service update --hostname`"
+         `muster service update --hostname NAME SERVICE`, or hostname in the Compose file"
     )))
 }
 

@@ -295,7 +295,7 @@ pub(crate) fn find(
             ..repository.get_file(id)?
         }),
         [] => Err(failed(format!(
-            "there is no backup {}; `muster volume backups` and `restic snapshots` list them",
+            "there is no backup {}; `muster volume backups VOLUME` and `restic snapshots` list them",
             QuotedInput(prefix)
         ))),
         _ => Err(failed(format!(

@@ -165,7 +165,7 @@ impl Store {
         if directories.iter().any(|name| name == VOLUMES_DIRECTORY) {
             return Err(JobError::Other(format!(
                 "the store at {} is incomplete: it has neither the cluster's state nor this volume; \
-                 use a complete copy, or begin a new store there with `muster backup-store update`",
+                 use a complete copy, or begin a new store there with `muster backup-store update STORE`",
                 self.location.for_restic("")
             )));
         }
@@ -175,7 +175,7 @@ impl Store {
         };
         Err(JobError::Other(format!(
             "there is no backup store at {}; {next_step}, or begin a new one there with \
-             `muster backup-store update`",
+             `muster backup-store update STORE`",
             self.location.for_restic("")
         )))
     }

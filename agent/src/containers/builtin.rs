@@ -90,7 +90,7 @@ fn open_inside(root: &File, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
     let found = File::from(opened.unwrap_or(Err(Errno::AGAIN))?);
     if muster_files::is_of_kernel(&found)? {
         return Err(io::Error::other(
-            "it belongs to the kernel; use `muster exec` for it",
+            "it belongs to the kernel; use `muster exec SERVICE COMMAND` for it",
         ));
     }
     Ok(found.into())

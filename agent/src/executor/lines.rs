@@ -13,8 +13,8 @@ const SPLIT: &str = " [split by muster: the line is longer than 256 KiB]";
 /// Explains why a container has no log.
 pub(super) fn none_kept() -> ExecutorError {
     ExecutorError::Rejected(
-        "its driver keeps no lines on the node; check where the driver sends them, or update the \
-         service with --log-driver local"
+        "its driver keeps no lines on the node; check where the driver sends them, or change it with \
+         `muster service update --log-driver local SERVICE`, or logging.driver in the Compose file"
             .to_owned(),
     )
 }

@@ -97,7 +97,8 @@ impl DeliveryWarning {
             }
         };
         format!(
-            "volume {volume} {problem}; to replace files there, use `muster cp` and then `muster service restart`"
+            "volume {volume} {problem}; to replace files there, use `muster cp SOURCE DESTINATION` and then \
+             `muster service restart`"
         )
     }
 }

@@ -326,6 +326,6 @@ fn put_back(kept: KeptData) {
 
 fn cannot_keep(why: impl std::fmt::Display) -> ExecutorError {
     ExecutorError::Rejected(format!(
-        "its data cannot be kept for seven days ({why}); add --now to delete it for good"
+        "its data cannot be kept for seven days ({why}); delete it for good with `muster volume rm --now VOLUME`"
     ))
 }

@@ -235,7 +235,7 @@ fn unpack_error(name: &str, error: &io::Error) -> Status {
             "the archive ends early; check the file, or export it again".to_owned()
         }
         ErrorKind::InvalidData => format!(
-            "the archive is not usable: {error}; make one with `muster volume export`, or \
+            "the archive is not usable: {error}; make one with `muster volume export VOLUME`, or \
              with `tar -c -C DIRECTORY .`"
         ),
         _ => format!("the archive cannot be unpacked: {}", disk_error(error)),

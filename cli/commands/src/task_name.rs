@@ -62,7 +62,7 @@ pub(crate) async fn running(daemon: &Daemon, name: &str) -> Result<Vec<TaskView>
         let what = if service { "no task of" } else { "task" };
         let verb = if service { "runs" } else { "does not run" };
         return Err(Error::Failed(format!(
-            "{what} {name} {verb}; `muster service ps` shows why"
+            "{what} {name} {verb}; `muster service ps SERVICE` shows why"
         )));
     }
     Ok(running)

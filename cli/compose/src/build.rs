@@ -185,7 +185,7 @@ impl Build {
         let files = self.dockerfile_names();
         let Some(bases) = self.bases(dir, inputs) else {
             let text = format!(
-                "{} cannot be read, so --build would fail; check context and dockerfile",
+                "{} cannot be read, so a build would fail; check context and dockerfile",
                 findings.name(&context.join(files[0]))
             );
             return findings.warning(at, path, text);

@@ -30,8 +30,9 @@ pub enum DialError {
     )]
     OtherAuthority { address: String },
     #[error(
-        "the node at {address} does not belong to the cluster of the join token, or the cluster has a new CA; get a \
-         new token with `muster join-token` on one of its managers, or, if the token is new, try again in a moment"
+        "the node at {address} does not belong to the cluster of the join token, or the cluster has a new \
+         CA; get a new token with `muster join-token worker` on one of its managers, or, if the token is \
+         new, try again in a moment"
     )]
     OtherToken { address: String },
     #[error(

@@ -42,8 +42,7 @@ pub enum Denial {
     #[error("service {service}: {}", labels::reserved(.key))]
     ReservedLabel { service: String, key: &'static str },
     #[error(
-        "service {0} is a single run, which cannot be changed; start another with \
-         `muster service run`"
+        "service {0} is a single run, which cannot be changed; start another with `muster service run SERVICE COMMAND`"
     )]
     SingleRun(String),
     #[error("service {service}: {forbidden}")]

@@ -90,8 +90,8 @@ pub enum Rejection {
     )]
     WaitsForPromotion(String),
     #[error(
-        "service {0} has no canary to promote; \
-         `muster service update --canary 1 --image IMAGE {0}` starts an update with one"
+        "service {0} has no canary to promote; `muster service update --canary 1 --image IMAGE {0}` starts \
+         an update with one, as does x-muster.canary in the Compose file"
     )]
     NoCanary(String),
     #[error(
@@ -111,8 +111,8 @@ pub enum Rejection {
     )]
     NodeChanged { read: Version, now: Version },
     #[error(
-        "node {node} uses the address {address} already; give the new node another with \
-         --advertise-addr, or remove the old one first with `muster node rm {node}`"
+        "node {node} uses the address {address} already; give the new node another, as in \
+         `muster join --advertise-addr ADDRESS`, or remove the old one first with `muster node rm {node}`"
     )]
     AddressTaken { address: String, node: NodeId },
     #[error(
@@ -152,7 +152,7 @@ pub enum Rejection {
          {uses}; upgrade muster there first"
     )]
     ReadsOlderLog { reads: u16, uses: u16 },
-    #[error("node {0} is the only manager; promote another first with `muster node promote`")]
+    #[error("node {0} is the only manager; promote another first with `muster node promote NODE`")]
     LastManager(NodeId),
     #[error("node {0} is now a {1}; request its certificate again")]
     OtherRole(NodeId, Role),
@@ -208,8 +208,8 @@ pub enum Rejection {
         by: String,
     },
     #[error(
-        "subnet {subnet} overlaps with {taken}, which the host of node {node} uses itself; choose \
-         another with --subnet, or another pool with `muster cluster update --address-pool`"
+        "subnet {subnet} overlaps with {taken}, which the host of node {node} uses itself; choose another \
+         with --subnet or ipam in the Compose file, or another pool with `muster cluster update --address-pool SUBNET`"
     )]
     SubnetOnHost {
         subnet: Subnet,
@@ -217,14 +217,14 @@ pub enum Rejection {
         node: String,
     },
     #[error(
-        "no free subnet is left in the address pool {pool}; remove a network, choose one with \
-         --subnet, or set a larger pool with `muster cluster update --address-pool`"
+        "no free subnet is left in the address pool {pool}; remove a network, choose one with --subnet or \
+         ipam in the Compose file, or set a larger pool with `muster cluster update --address-pool SUBNET`"
     )]
     NoFreeSubnet { pool: Subnet },
     #[error(
         "network {network} is used by service {service}; remove it there first with \
-         `muster service update --network-rm {network} {service}`, and wait for that update to \
-         complete"
+         `muster service update --network-rm {network} {service}` or from its networks in the Compose file, \
+         and wait for that update to complete"
     )]
     NetworkInUse { network: String, service: String },
     #[error(
@@ -268,7 +268,7 @@ pub enum Rejection {
     #[error(
         "network {0} takes no containers that were started without muster; create one that does \
          with `muster network create --attachable NAME`, and add it to the services with \
-         `muster service update --network-add NAME SERVICE`"
+         `muster service update --network-add NAME SERVICE`, or to their networks in the Compose file"
     )]
     NotAttachable(String),
     #[error(
@@ -320,8 +320,8 @@ pub enum Rejection {
     },
     #[error(
         "{kind} {name} is used by service {service}; remove it there first with \
-         `muster service update --{kind}-rm {name} {service}`, and wait for that update to \
-         complete"
+         `muster service update --{kind}-rm {name} {service}` or from its {kind}s in the Compose file, and \
+         wait for that update to complete"
     )]
     FileInUse {
         kind: FileKind,
@@ -339,7 +339,7 @@ pub enum Rejection {
     },
     #[error(
         "revision {revision} of {kind} {name} was removed; use the present one with \
-         `muster service update --{kind}-add {name}`"
+         `muster service update --{kind}-add {name} SERVICE`, or deploy its Compose file again"
     )]
     RevisionGone {
         kind: FileKind,

@@ -121,7 +121,7 @@ async fn resolver(named: Option<&String>) -> Result<SocketAddr, DnsError> {
     }
     Err(DnsError::Unreachable {
         server: "the resolver in /etc/resolv.conf".to_owned(),
-        detail: "the zone has no --resolver".to_owned(),
+        detail: "the zone has no resolver".to_owned(),
     })
 }
 

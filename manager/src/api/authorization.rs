@@ -134,7 +134,7 @@ pub enum AccessDenied {
     Unknown,
     #[error(
         "the call carries no certificate and is for members of the cluster; join this host with \
-         `muster join`"
+         `muster join --token TOKEN HOST:PORT`"
     )]
     NoCertificate,
     #[error(

@@ -198,7 +198,7 @@ impl Relay {
 fn node_of(state: &State, task: TaskId) -> Result<(Peer, String), Status> {
     let task = state.task(task).ok_or_else(|| {
         Status::not_found(format!(
-            "no task {task}; `muster service ps` lists the tasks of a service"
+            "no task {task}; `muster service ps SERVICE` lists the tasks of a service"
         ))
     })?;
     let node = task.node_id.and_then(|node| state.node(node));

@@ -116,7 +116,7 @@ impl ImageService {
             })
         {
             return Err(Status::failed_precondition(format!(
-                "image {} is for {}, and no node has that platform; build it with `--platform {}/{}`",
+                "image {} is for {}, and no node has that platform; build it with `docker build --platform {}/{}`",
                 request.name,
                 image.variants[0].platform,
                 first.os,

@@ -130,7 +130,7 @@ impl RegistryCredentialsApi {
             .filter(|other| *other != login.username)?;
         Some(format!(
             "this replaces the credentials of {} at {}, so services that need them cannot pull \
-             any more; deploy them with --with-registry-auth to give each its own credentials",
+             any more; give each its own credentials, as in `muster up --with-registry-auth`",
             shown_user(&other),
             login.registry
         ))

@@ -465,8 +465,9 @@ impl routes_server::Routes for RoutesApi {
         let (harmed, _) = self.judge_replacement(&name, None).await?;
         let loss = harmed.map(|hosts| {
             let description = format!(
-                "{hosts} would have no certificate that clients accept; add another one with `muster cert add`, \
-                 or get automatic ones with `muster cluster update --acme-email ADDRESS`"
+                "{hosts} would have no certificate that clients accept; add another one with \
+                 `muster cert add CERTIFICATE`, or get automatic ones with \
+                 `muster cluster update --acme-email ADDRESS`"
             );
             Loss::new(LossKind::NoCertificate, description)
         });
@@ -492,7 +493,7 @@ impl routes_server::Routes for RoutesApi {
             })?;
         if need.own.is_some() && !request.get_ref().beside_own {
             return Err(Status::failed_precondition(format!(
-                "the certificate of {host} was added by hand; replace it with `muster cert add`"
+                "the certificate of {host} was added by hand; replace it with `muster cert add CERTIFICATE`"
             )));
         }
         if let Some(problem) = need.obstacle(&state, &host) {

@@ -440,7 +440,7 @@ fn check_exists(state: &State, name: &str) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::not_found(format!(
-        "no volume {name}; `muster volume ls` lists them, and with --former the data of removed ones"
+        "no volume {name}; `muster volume ls` lists them, and `muster volume ls --former` the data of removed ones"
     )))
 }
 
@@ -526,8 +526,8 @@ pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status>
     }
     stranded_volumes(state, node).map_or(Ok(()), |volumes| {
         Err(at_risk(format!(
-            "the cluster would lose {volumes} with node {}; move the data with \
-             `muster volume move` or a drain, or give it up with --force",
+            "the cluster would lose {volumes} with node {}; move the data with `muster volume move VOLUME` \
+             or a drain, or give it up with --force",
             volumes::node_name(state, node)
         )))
     })

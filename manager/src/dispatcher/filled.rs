@@ -89,7 +89,10 @@ impl TaskResolver<'_> {
         };
         let found = files.find(|(file, _)| file.kind == kind && file.target == target);
         let Some((file, sealed)) = found else {
-            let to_do = format!("add it with `muster service update --{kind}-add {target}`");
+            let to_do = format!(
+                "add it with `muster service update --{kind}-add {target} SERVICE`, or to the \
+                 service's {kind}s in the Compose file"
+            );
             return Err(wrong("the service does not have", &to_do));
         };
         let bytes = file

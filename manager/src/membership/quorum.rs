@@ -22,8 +22,7 @@ pub(crate) enum QuorumLost {
     NobodyLeft { node: NodeId },
     #[error(
         "without node {node} only {up} of {left} managers would be up, and the cluster needs \
-         {needed}; start the others again first, or promote a node that is up with \
-         `muster node promote`"
+         {needed}; start the others again first, or promote a node that is up with `muster node promote NODE`"
     )]
     TooFewUp {
         node: NodeId,

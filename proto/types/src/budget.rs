@@ -44,8 +44,8 @@ impl fmt::Display for BudgetExceeded {
         }
         write!(
             out,
-            " allow more with `muster service update --max-unavailable {needed} {service}` \
-             if the service may go offline"
+            " allow more with `muster service update --max-unavailable {needed} {service}`, or \
+             x-muster.max_unavailable in the Compose file, if the service may go offline"
         )
     }
 }

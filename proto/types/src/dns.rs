@@ -131,7 +131,7 @@ pub fn check_name(text: &str) -> Result<String, &'static str> {
             "a wildcard is not possible here; choose a name like edge.example.com, and point a CNAME record at it",
         ),
         Some(name) if name.parse::<IpAddr>().is_ok() => Err(
-            "an IP address is not possible here; give it to its node with `muster node update --public-addr`",
+            "an IP address is not possible here; give it to its node with `muster node update --public-addr IP NODE`",
         ),
         name => name
             .ok_or("this is no DNS name of up to 230 ASCII characters; write it like example.com"),

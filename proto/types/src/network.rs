@@ -105,13 +105,13 @@ impl Subnet {
         if self.prefix == 32 {
             let address = self.first();
             format!(
-                "contains {address}, which the host has to reach; create the network with another \
-                 --subnet"
+                "contains {address}, which the host has to reach; create the network with another --subnet, \
+                 or ipam in the Compose file"
             )
         } else {
             format!(
                 "overlaps with the host's route to {self}; remove the route, or create the \
-                 network with another --subnet"
+                 network with another --subnet, or ipam in the Compose file"
             )
         }
     }

@@ -184,7 +184,7 @@ impl fmt::Display for PracticeError {
             ),
             PracticeViolation::Root { user } => (
                 format!("it runs as {user}"),
-                "choose another user, like --user 1000:1000",
+                "choose another user, like --user 1000:1000, or user in the Compose file",
             ),
             PracticeViolation::UnknownUser => (
                 "it runs as the user of its image, which can be root".to_owned(),
@@ -195,7 +195,7 @@ impl fmt::Display for PracticeError {
                     "everyone who can inspect it can read {}",
                     variables.join(", ")
                 ),
-                "put the values into secrets with `muster secret create`",
+                "put the values into secrets with `muster secret create NAME FILE`",
             ),
         };
         write!(
@@ -292,8 +292,8 @@ mod tests {
             service web breaks health-checks, which this cluster requires: there is no health check in its settings; add --health-cmd, --health-http or --health-tcp, or healthcheck to the Compose file
             service web breaks memory-limits, which this cluster requires: there is no memory limit in its settings; add --limit-memory, or deploy.resources.limits.memory to the Compose file
             service web breaks non-root, which this cluster requires: it runs as the user of its image, which can be root; name a user, like --user 1000:1000, or user in the Compose file
-            service web breaks no-plain-passwords, which this cluster requires: everyone who can inspect it can read DB_PASSWORD; put the values into secrets with `muster secret create`
-            service web breaks non-root, which this cluster requires: it runs as 00:1; choose another user, like --user 1000:1000"#]].assert_eq(&said.join("\n"));
+            service web breaks no-plain-passwords, which this cluster requires: everyone who can inspect it can read DB_PASSWORD; put the values into secrets with `muster secret create NAME FILE`
+            service web breaks non-root, which this cluster requires: it runs as 00:1; choose another user, like --user 1000:1000, or user in the Compose file"#]].assert_eq(&said.join("\n"));
     }
 
     #[test]

@@ -192,7 +192,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), String> {
         if matches!(spec.mode, Mode::ReplicatedJob { completions: 0, .. }) {
             return Err(
                 "a schedule with 0 replicas would run nothing; give it a replica, and use \
-                 `muster job pause` or `muster job stop` to keep it from running"
+                 `muster job pause SERVICE` or `muster job stop SERVICE` to keep it from running"
                     .to_owned(),
             );
         }

@@ -298,7 +298,7 @@ impl fmt::Display for WaitingOn {
             WaitingOn::RestartsUsedUp { max_attempts } => {
                 write!(
                     out,
-                    "all {max_attempts} restarts are used up; update the service, or use --force"
+                    "all {max_attempts} restarts are used up; start again with `muster service update --force SERVICE`"
                 )
             }
             WaitingOn::Isolation { until } => {

@@ -143,8 +143,9 @@ impl DataOwner {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecondTask {
     #[error(
-        "several of its tasks would write to {0}; keep one replica, mount it read-only, or give each its own data \
-         with {{{{.Task.Slot}}}} in the mount's source, or with the scope node and --replicas-max-per-node 1; \
+        "several of its tasks would write to {0}; keep one replica, mount it read-only, or give each its own \
+         data with {{{{.Task.Slot}}}} in the mount's source, or with the scope node and \
+         --replicas-max-per-node 1 (deploy.placement.max_replicas_per_node in the Compose file); \
          {SHARING_ADVICE}"
     )]
     Replicas(DataName),

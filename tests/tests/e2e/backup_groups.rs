@@ -68,7 +68,7 @@ fn a_database_and_its_log_are_backed_up_at_one_moment_and_restored_together() {
     fails(
         &lab,
         &format!("volume restore db --from {}", newest("db")),
-        "alone with --only",
+        "alone with `muster volume restore --only",
     );
     lab.power_off(1);
     lab.until_shown("volume ls", "node-down");

@@ -111,7 +111,7 @@ fn rejections(site: &HostCluster) {
     });
     for (network, container, said) in [
         ("app", "nobody", "this host has no container nobody"),
-        ("app", "hosts-own", "start it without --network host"),
+        ("app", "hosts-own", "without `docker run --network host`"),
         (
             "app",
             task.trim_start_matches('/'),

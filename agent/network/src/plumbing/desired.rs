@@ -134,7 +134,7 @@ impl DesiredNetwork {
         (self.mtu > fits).then(|| {
             format!(
                 "network {} has an MTU of {}, but {} has room for {fits} only, so large packets \
-                 are split or lost; create the network again with --opt mtu={fits}",
+                 are split or lost; create the network again with --opt mtu={fits}, or driver_opts in the Compose file",
                 self.name, self.mtu, link.name
             )
         })

@@ -69,7 +69,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         write(&ContainerId(container.as_str().into()), process, path, name)
     } else {
         Err(io::Error::other(
-            "only the daemon starts this process; use `muster cp`",
+            "only the daemon starts this process; use `muster cp SOURCE DESTINATION`",
         ))
     };
     let Err(error) = written else {

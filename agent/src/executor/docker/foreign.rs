@@ -186,7 +186,7 @@ fn rejection(found: &ContainerInspectResponse, name: &str, is_task: bool) -> Opt
         let service = service.map_or("SERVICE", String::as_str);
         return Some(format!(
             "container {name} is a task of service {service}; put the service into the network \
-             with `muster service update --network-add NETWORK {service}`"
+             with `muster service update --network-add NETWORK {service}`, or with networks in the Compose file"
         ));
     }
     let host = found.host_config.as_ref();
@@ -195,10 +195,10 @@ fn rejection(found: &ContainerInspectResponse, name: &str, is_task: bool) -> Opt
     let awaits_first_start = status == Some(&ContainerStateStatusEnum::CREATED);
     match mode.unwrap_or_default() {
         "host" => Some(format!(
-            "container {name} uses the network of its host; start it without --network host"
+            "container {name} uses the network of its host; start it without `docker run --network host`"
         )),
         "none" => Some(format!(
-            "container {name} was started with --network none; start it without this flag"
+            "container {name} was started with `docker run --network none`; start it without this flag"
         )),
         shared if shared.starts_with("container:") => Some(format!(
             "container {name} shares the network of another container; connect that one instead"

@@ -133,8 +133,9 @@ fn rejected(network: &AssignedNetwork, error: bollard::errors::Error) -> Executo
             ))
         }
         other => ExecutorError::Failed(format!(
-            "Docker Engine rejects network {name} with {subnet}: {other}; find the network in the \
-             way with `docker network ls` and remove it, or create {name} with another --subnet"
+            "Docker Engine rejects network {name} with {subnet}: {other}; find the network in the way with \
+             `docker network ls` and remove it, or create {name} with another --subnet, or ipam in the \
+             Compose file"
         )),
     }
 }

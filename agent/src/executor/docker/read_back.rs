@@ -58,8 +58,10 @@ pub(super) async fn security_modules(client: &Client, privileges: &Privileges) -
         let mut enabled = engine.security_options.iter().flatten();
         if !enabled.any(|one| one.split(',').any(|part| part == name)) {
             return Err(ExecutorError::Rejected(format!(
-                "Docker Engine on this node runs without {module}, so it cannot apply {option}; enable {module}, or \
-                 remove the option with `muster service update --security-opt {key}=default`"
+                "Docker Engine on this node runs without {module}, so it cannot apply {option}; enable \
+                 {module}, or remove the option with \
+                 `muster service update --security-opt {key}=default SERVICE`, or from security_opt in the \
+                 Compose file"
             )));
         }
     }

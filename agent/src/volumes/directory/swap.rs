@@ -113,8 +113,9 @@ impl VolumeDirectory {
         };
         if self.is_mount_point() && !host_files::is_empty(&self.data).map_err(unreadable)? {
             return Err(format!(
-                "{shown_path} is a mount point with files, which cannot be set aside; stop its \
-                 services and move the files away, or restore with --as"
+                "{shown_path} is a mount point with files, which cannot be set aside; stop its services and \
+                 move the files away, or restore to a new volume with \
+                 `muster volume restore VOLUME --as NAME`"
             ));
         }
         if matches!(self.kind, StorageKind::Engine) {
@@ -129,7 +130,7 @@ impl VolumeDirectory {
         {
             return Err(format!(
                 "{shown_path} was on a disk of its own, which is not mounted; mount it, or give it up \
-                 with `muster volume reset`"
+                 with `muster volume reset VOLUME`"
             ));
         }
         self.check_movable(shown_path)?;

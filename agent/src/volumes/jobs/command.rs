@@ -129,7 +129,9 @@ struct StartedCommand {
 }
 
 fn engine_error(error: ExecutorError) -> String {
-    format!("the command could not run to its end ({error}); check it with `muster exec`")
+    format!(
+        "the command could not run to its end ({error}); check it with `muster exec SERVICE COMMAND`"
+    )
 }
 
 async fn start(
@@ -318,7 +320,7 @@ pub(super) async fn feed(
             Ok(())
         }
         code => Err(format!(
-            "the command exited with code {code}{errors}; check it with `muster exec`"
+            "the command exited with code {code}{errors}; check it with `muster exec SERVICE COMMAND`"
         )),
     }
 }

@@ -41,7 +41,8 @@ pub(super) async fn put_in_place(job: &v1::VolumeJob, tag: u32) -> Result<Vec<St
         Ok(true) => Ok(vec![kept_path]),
         Ok(false) => Ok(Vec::new()),
         Err(error) => Err(format!(
-            "{} cannot be put in its place ({error}); restore it to a new volume with --as",
+            "{} cannot be put in its place ({error}); restore it to a new volume with \
+             `muster volume restore VOLUME --as NAME`",
             QuotedInput(&job.path)
         )),
     }

@@ -71,7 +71,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .any(|path| path.is_empty() || *path == "-")
     {
         return Err(Error::Usage(
-            "name a file or a directory; `muster exec -i` carries the standard input and output"
+            "name a file or a directory; `muster exec -i SERVICE COMMAND` carries the standard input and output"
                 .to_owned(),
         ));
     }

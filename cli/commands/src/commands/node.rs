@@ -67,7 +67,7 @@ impl Daemon {
         let requested = requested.ok_or_else(|| {
             Error::Failed(
                 "this host is in no cluster; start one with `muster init`, or join one with \
-                 `muster join`"
+                 `muster join --token TOKEN HOST:PORT`"
                     .to_owned(),
             )
         })?;

@@ -111,10 +111,9 @@ impl FromStr for Host {
                 Err(format!("{scheme}:// is not supported; {FORMS}"))
             }
             // Docker's `--host` of `service create` adds such a name to /etc/hosts.
-            _ if parse::host_entry(text).is_ok() => Err("--host is the daemon's socket here; add \
-                                                         names to /etc/hosts with \
-                                                         `muster service create --add-host` or \
-                                                         `muster service update --host-add`"
+            _ if parse::host_entry(text).is_ok() => Err("--host is the daemon's socket here; add names to \
+                 /etc/hosts with `muster service create --add-host NAME:ADDRESS IMAGE`, \
+                 `muster service update --host-add NAME:ADDRESS SERVICE`, or extra_hosts in the Compose file"
                 .to_owned()),
             _ if is_port => Err(format!("the address has no scheme; {FORMS}")),
             _ => Ok(Self::at(socket(text)?)),

@@ -59,7 +59,8 @@ pub fn left(evidence: &Evidence) -> Vec<String> {
     } = evidence;
     let mut lines = Vec::new();
     if *oom_killed {
-        lines.push("ran out of memory; raise --limit-memory".to_owned());
+        lines.push("ran out of memory; raise --limit-memory, or deploy.resources.limits.memory in the Compose \
+             file".to_owned());
     }
     if !log_tail.is_empty() {
         lines.push("last output:".to_owned());

@@ -106,8 +106,8 @@ async fn confirm_chosen(
         sleep(POLL_INTERVAL).await;
     }
     Err(Error::Failed(
-        "the change is in effect, but no task has responded at the port of a route; see `muster route ls` and \
-         `muster service logs`, and give a server that starts slowly a health check".to_owned(),
+        "the change is in effect, but no task has responded at the port of a route; see `muster route ls` \
+         and `muster service logs SERVICE`, and give a server that starts slowly a health check".to_owned(),
     ))
 }
 

@@ -353,8 +353,10 @@ fn a_job_that_cannot_succeed_fails_the_wait() {
     let finished = task(&job, 2, "t2", TaskState::Complete);
     let again = failing(task(&job, 1, "t4", TaskState::Starting), 3);
     let mut last = failing(failed(&job, 1, "t5", "exit code 3"), 4);
-    last.waiting =
-        Some("all 4 restarts are used up; update the service, or use --force".to_owned());
+    last.waiting = Some(
+        "all 4 restarts are used up; start again with `muster service update --force SERVICE`"
+            .to_owned(),
+    );
     last.set_waiting_reason(v1::WaitingReason::RestartsUsedUp);
     Scenario::new(Change::Spec)
         .at(0, &job, &[&finished, &again])
@@ -383,8 +385,10 @@ fn a_slot_that_waits_for_its_next_attempt_is_not_given_up() {
     let first = rejected("t1", 0);
     let second = rejected("t2", 1);
     let mut last = rejected("t3", 2);
-    last.waiting =
-        Some("all 2 restarts are used up; update the service, or use --force".to_owned());
+    last.waiting = Some(
+        "all 2 restarts are used up; start again with `muster service update --force SERVICE`"
+            .to_owned(),
+    );
     last.set_waiting_reason(v1::WaitingReason::RestartsUsedUp);
     Scenario::new(Change::Spec)
         .at(0, &web, &[&first])

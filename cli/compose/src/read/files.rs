@@ -94,7 +94,8 @@ fn has_placeholders(fields: &FieldReader<'_>, is_external: bool, findings: &mut 
     };
     let path = fields.path("template_driver");
     if is_external {
-        let text = "this has no effect: placeholders are filled in if the file was created with --template-driver";
+        let text = "this has no effect: placeholders are filled in if the file was created with a driver, as in \
+             `muster config create --template-driver golang NAME FILE`";
         findings.warning(driver.key, &path, text);
         return false;
     }

@@ -33,7 +33,7 @@ impl Host {
     pub(crate) async fn containers(&self) -> anyhow::Result<Containers> {
         let slot = self.member.lock().await;
         let member = slot.as_ref().context(
-            "this host is in no cluster; join one with `muster join`, or start one with \
+            "this host is in no cluster; join one with `muster join --token TOKEN HOST:PORT`, or start one with \
              `muster init`",
         )?;
         Ok(member.containers().clone())

@@ -207,8 +207,8 @@ fn dissolves_the_cluster(member: &Member) -> String {
         ),
         _ => format!(
             "this node is the cluster's only manager; promote another node first with \
-             `muster node promote`, or dissolve the cluster, with {services} and {tasks}, by \
-             repeating the command with --force"
+             `muster node promote NODE`, or dissolve the cluster, with {services} and {tasks}, by repeating \
+             the command with --force"
         ),
     }
 }

@@ -79,8 +79,9 @@ async fn quorum(manager: &muster_manager::Handle) -> Quorum {
     }
 }
 
-const NOT_LOST: &str = "the managers have a quorum, so nothing needs to be recovered; take single managers out with \
-    `muster node demote` and `muster node rm`, or repeat with --force to go on without the other managers";
+const NOT_LOST: &str = "the managers have a quorum, so nothing needs to be recovered; take single managers out \
+     with `muster node demote NODE` and `muster node rm NODE`, or repeat with --force to go on without the \
+     other managers";
 
 /// The other managers have removed this one, or it is about to stop.
 const NO_MANAGER_ANY_MORE: &str = "this manager has stopped, because the others removed it or because its daemon is \

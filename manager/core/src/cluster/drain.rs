@@ -201,7 +201,7 @@ fn leaving(
                 job.schedule().is_some() || crate::services::runs::stop_single(state, job).is_some()
             });
             let next = if can_stop {
-                "; `muster job stop` ends it"
+                "; `muster job stop SERVICE` ends it"
             } else {
                 ""
             };

@@ -76,7 +76,7 @@ pub struct Relocation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum StayReason {
     #[error(
-        "its tasks cannot run twice at once (host port, writable volume, or --on-isolation stop), so a move would \
+        "its tasks cannot run twice at once (host port, writable volume, or a stop in isolation), so a move would \
          interrupt them"
     )]
     CannotRunTwice,

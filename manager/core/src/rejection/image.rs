@@ -9,6 +9,8 @@ pub enum ImageError {
     #[error("the cluster has no image {0}; `muster image ls --cluster` lists them")]
     NoImage(String),
 
-    #[error("the cluster keeps at most {0} images; remove some with `muster image rm --cluster`")]
+    #[error(
+        "the cluster keeps at most {0} images; remove some with `muster image rm --cluster IMAGE`"
+    )]
     TooMany(usize),
 }

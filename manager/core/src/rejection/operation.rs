@@ -35,7 +35,7 @@ pub enum OperationError {
     NoTarget { name: String, reasons: String },
     #[error("volume {name} cannot go there, because {reason}; change that, or choose another node")]
     Unsuitable { name: String, reason: String },
-    #[error("there is no backup store {0}; add it with `muster backup-store add`")]
+    #[error("there is no backup store {0}; add it with `muster backup-store add STORE URL`")]
     NoStore(String),
     #[error(
         "a backup store named {0} exists already; choose another name, or change it with \

@@ -24,7 +24,7 @@ pub enum RoutingError {
     },
     #[error("the cluster would have more than {ROUTES_MAX} routes; remove some, or use a wildcard")]
     TooManyRoutes,
-    #[error("the added certificates take too much room; remove some with `muster cert rm`")]
+    #[error("the added certificates take too much room; remove some with `muster cert rm NAME`")]
     TooManyCertificates,
     #[error(
         "no certificate named {0} was added; `muster cert ls` lists the added ones with the \
@@ -33,7 +33,7 @@ pub enum RoutingError {
     NoOwnCertificate(String),
     #[error(
         "secret {secret} protects a route of service {service}; change that route first with \
-         `muster service update --route-add ROUTE {service}`"
+         `muster service update --route-add ROUTE {service}`, or x-muster.routes in the Compose file"
     )]
     SecretInUse { secret: String, service: String },
     #[error(
@@ -46,7 +46,7 @@ pub enum RoutingError {
     Changed,
     #[error(
         "config {config} is the error page of service {service}; change that route first with \
-         `muster service update --route-add ROUTE {service}`"
+         `muster service update --route-add ROUTE {service}`, or x-muster.routes in the Compose file"
     )]
     PageInUse { config: String, service: String },
     #[error(
@@ -55,7 +55,10 @@ pub enum RoutingError {
     NoPage(String),
     #[error("there is no DNS zone {0}; `muster dns-zone ls` lists them")]
     NoZone(String),
-    #[error("no DNS zone of the cluster contains {0}; add its zone with `muster dns-zone add`")]
+    #[error(
+        "no DNS zone of the cluster contains {0}; add its zone with \
+         `muster dns-zone add --provider PROVIDER --credentials SECRET ZONE`"
+    )]
     OutsideOfZones(String),
     #[error(
         "the DNS zone {zone} has the address {address}; run `muster address rm {address}` first"

@@ -397,7 +397,7 @@ fn new_exposures(before: &RuleSet, rule: &RouteRule) -> Vec<String> {
         {
             descriptions.push(format!(
                 "{name} becomes public, although its entry point {entry_point} may be private; map that with \
-                 `muster cluster update --traefik-entrypoints`"
+                 `muster cluster update --traefik-entrypoints MAPPINGS`"
             ));
         }
     }
@@ -465,7 +465,7 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
                 ),
                 LabelRemark::PublicEntryPoint(point) => format!(
                     "{subject} is public despite its entry point {point}; map that with \
-                 `muster cluster update --traefik-entrypoints`"
+                     `muster cluster update --traefik-entrypoints MAPPINGS`"
                 ),
             }));
     }

@@ -67,8 +67,7 @@ pub enum DataEffect {
     Unpinned(String),
     #[error(
         "volume {0} keeps the data of one replica's node, and leaves that of the others behind; \
-         compare them with `muster volume inspect --pretty {0}`, and choose with \
-         `muster volume adopt`"
+         compare them with `muster volume inspect --pretty {0}`, and choose with `muster volume adopt VOLUME`"
     )]
     KeepsOneNode(String),
     #[error(
@@ -80,7 +79,7 @@ pub enum DataEffect {
     LosesBackups(String),
     #[error(
         "volume {volume} gets none of the scheduled backups of {former}; set them with \
-         `muster volume update` afterwards"
+         `muster volume update VOLUME` afterwards"
     )]
     LacksBackupsOf { volume: String, former: String },
     #[error("volume {volume} keeps fewer backups: its next one removes all but {keep}")]

@@ -44,7 +44,7 @@ impl AccessApi {
         {
             return Err(Status::failed_precondition(
                 "the access host has a certificate of the local root, so a rotation would lock out every token; \
-                 run this on a manager, or first open a port with `muster cluster update --access-port`",
+                 run this on a manager, or first open a port with `muster cluster update --access-port PORT`",
             ));
         }
         let command = match request.action() {

@@ -314,8 +314,9 @@ fn network(check: &mut RequestCheck<'_>, wanted: &mut String) -> Verdict {
 }
 
 fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
-    let unknown =
-        || Status::not_found("no such task; `muster service ps` lists the tasks of a service");
+    let unknown = || {
+        Status::not_found("no such task; `muster service ps SERVICE` lists the tasks of a service")
+    };
     let Some(v1::exec_input::Message::Begin(begin)) = &input.message else {
         return Err(unknown());
     };

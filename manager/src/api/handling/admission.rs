@@ -313,7 +313,8 @@ fn obstacle(
     match why {
         ResolveError::Missing(_) => (
             "its registry no longer has it".to_owned(),
-            "push it again, or choose another image with --image".to_owned(),
+            "push it again, or choose another image with --image, or image in the Compose file"
+                .to_owned(),
         ),
         ResolveError::Denied(_) => denied(image, login),
         ResolveError::Unreachable(said) => (
@@ -487,7 +488,7 @@ mod tests {
             image app:1 is not on this host, and its registry requires credentials; log in with `muster registry login docker.io`, and check the name
             image app:1 is not on this host, and its registry cannot be reached (connection refused); nodes may run different versions of the image, so load the same one on every node, or update the service once the registry responds
             nodes may run different versions of image app:1, because its digest is unknown (engine unavailable: no socket); load the same one on every node
-            image app:1 stays pinned to sha256:ab: its registry no longer has it; push it again, or choose another image with --image
+            image app:1 stays pinned to sha256:ab: its registry no longer has it; push it again, or choose another image with --image, or image in the Compose file
             image app:1 stays pinned to sha256:ab: its registry requires credentials; log in with `muster registry login docker.io`, and check the name
             image app:1 stays pinned to sha256:ab: its registry cannot be reached (connection refused); update the service once the registry responds
             image app:1 stays pinned to sha256:ab: its digest is unknown (engine unavailable: no socket); fix that, then update the service

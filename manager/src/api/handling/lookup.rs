@@ -165,7 +165,9 @@ pub(in crate::api) fn log_scope(
         let mut hooks = muster_core::services::runs::hooks(state, service);
         let hook = hooks.find(|id| id.to_string() == wanted.before_update_id);
         return hook.map(LogScope::Service).ok_or_else(|| {
-            Status::not_found("that before_update is gone; `muster service logs` has the last ones")
+            Status::not_found(
+                "that before_update is gone; `muster service logs SERVICE` has the last ones",
+            )
         });
     }
     if wanted.task_id.is_empty() {
@@ -179,7 +181,7 @@ pub(in crate::api) fn log_scope(
     match task.filter(|task| task.service_id == service) {
         Some(task) => Ok(LogScope::Task(service, task.id)),
         None => Err(Status::not_found(format!(
-            "no task {:?} in this service; `muster service ps` lists its tasks",
+            "no task {:?} in this service; `muster service ps SERVICE` lists its tasks",
             wanted.task_id
         ))),
     }

@@ -121,8 +121,8 @@ impl ImageInspector {
                     .to_owned()
             } else {
                 format!(
-                    "save the data with `muster cp`, and accept a volume that starts empty with the label \
-                     {IMAGE_VOLUMES_LABEL}={KEEP}"
+                    "save the data with `muster cp SOURCE DESTINATION`, and accept a volume that starts \
+                     empty with the label {IMAGE_VOLUMES_LABEL}={KEEP}"
                 )
             };
             let description = format!(

@@ -183,7 +183,7 @@ impl RoutesApi {
         if !elsewhere.is_empty() {
             let hosts = dns::listed(elsewhere);
             warnings.push(format!(
-                "the renewal for {hosts} may need this zone; check it with `muster cert renew`"
+                "the renewal for {hosts} may need this zone; check it with `muster cert renew HOST`"
             ));
         }
         self.change_routing(context, DnsCommand::RemoveZone(name).into(), warnings)

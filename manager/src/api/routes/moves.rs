@@ -42,7 +42,8 @@ pub(super) fn admit(
             .filter(|_| route.port != 0 && from.id != to.id);
         route.port = port.ok_or_else(|| {
             Status::invalid_argument(
-                "this move cannot set that port; use `muster service update --route-add`",
+                "this move cannot set that port; use `muster service update --route-add ROUTE SERVICE`, or \
+                 x-muster.routes in the Compose file",
             )
         })?;
     }

@@ -340,8 +340,9 @@ fn for_pushed_image(
         return (ResolvePolicy::Always, None);
     };
     let warning = format!(
-        "service {} runs the earlier image, because the last push of {image} ({}) was rolled back; \
-         push a new one, or add --resolve-image always (to `muster up`: --pull always)",
+        "service {} runs the earlier image, because the last push of {image} ({}) was rolled back; push a \
+         new one, or deploy it with `muster up --pull always` or \
+         `muster stack deploy --resolve-image always -c FILE STACK`",
         spec.name,
         pin::short_digest(&pushed.digest)
     );

@@ -126,7 +126,7 @@ impl StacksApi {
         if self.has_revision_with(existing, stack, content)? {
             remarks.warnings.push(format!(
                 "{object} keeps the content from `muster secret update`, because its file has an earlier one; update \
-                 or delete the file, or bring its content back with `muster secret update`"
+                 or delete the file, or bring its content back with `muster secret update NAME`"
             ));
             return Ok(true);
         }

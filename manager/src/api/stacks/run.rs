@@ -27,7 +27,7 @@ impl StacksApi {
             if owner(&spec.labels) != Some(stack.as_str()) {
                 let name = &spec.name;
                 return Err(invalid(&format!(
-                    "service {name} is of another stack; run it with `muster service run {name}`"
+                    "service {name} is of another stack; run it with `muster service run {name} COMMAND`"
                 )));
             }
             Ok(spec.name.clone())

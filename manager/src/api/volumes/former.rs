@@ -146,7 +146,7 @@ pub(super) fn check_keeps_data(state: &State, node: NodeId) -> Result<(), Status
     if description.is_some_and(muster_types::node::NodeDescription::is_previous_release) {
         return Err(Status::failed_precondition(format!(
             "node {} runs a muster that keeps no removed data; upgrade it, or delete the data for good with \
-             `muster volume rm --now`",
+             `muster volume rm --now VOLUME`",
             node_name(state, node)
         )));
     }

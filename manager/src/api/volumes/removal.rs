@@ -70,7 +70,7 @@ impl VolumesApi {
         confirmation.map_err(|why| {
             Status::failed_precondition(format!(
                 "this may be the last copy of volume {name}, because {why}; try again once \
-                 `muster volume ls` shows no problem, or add --force to remove it all the same"
+                 `muster volume ls` shows no problem, or remove it all the same with `muster volume rm --force {name}`"
             ))
         })?;
         let mut reachable = Vec::new();

@@ -346,8 +346,8 @@ pub(super) fn restore_target(
         }
         if let Some(other) = group.names.iter().find(|member| !volumes.contains(member)) {
             return Err(Status::failed_precondition(format!(
-                "a task needs volume {name} on one node with volume {other}; leave out --node, and \
-             use `muster volume move` afterwards"
+                "a task needs volume {name} on one node with volume {other}; leave out --node, and use \
+                 `muster volume move VOLUME` afterwards"
             )));
         }
     }

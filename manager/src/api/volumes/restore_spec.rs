@@ -51,7 +51,7 @@ pub(super) fn kind(
     if has_options && !state.is_upgraded() {
         return Err(Status::failed_precondition(
             "this kind of restore needs the new version of muster on all nodes; finish the upgrade, or \
-             restore each volume with --as",
+             restore each volume with `muster volume restore VOLUME --as NAME`",
         ));
     }
     let others = others.iter().map(|part| RepositoryAccess {
@@ -94,9 +94,10 @@ pub(super) fn dump_load(
         (None, Some(configured)) => configured.clone(),
         (None, None) => {
             return Err(Status::failed_precondition(format!(
-                "that backup has the output of a command, and volume {target} has no restore_command to \
-                 load it; add x-muster.backup.restore_command, give it once with \
-                 `muster volume restore {} --command COMMAND`, or get the file `dump` with --as NAME",
+                "that backup has the output of a command, and volume {target} has no restore_command to load \
+                 it; add x-muster.backup.restore_command, give it once with \
+                 `muster volume restore {} --command COMMAND`, or get the file `dump` with \
+                 `muster volume restore VOLUME --as NAME`",
                 show::shell_word(target)
             )));
         }

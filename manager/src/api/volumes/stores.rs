@@ -567,7 +567,7 @@ pub(super) fn chosen<'a>(
             "the cluster has several backup stores; choose one with --store",
         )),
         (None, None) => Err(Status::failed_precondition(
-            "the cluster has no backup store; add one with `muster backup-store add`",
+            "the cluster has no backup store; add one with `muster backup-store add STORE URL`",
         )),
     }
 }

@@ -137,8 +137,8 @@ impl<'a> Listing<'a> {
                      of {made_at}"
                 ),
                 None => format!(
-                    "the latest backup is a dump, so this restores the files of {made_at}; --as \
-                     restores the dump"
+                    "the latest backup is a dump, so this restores the files of {made_at}; \
+                     `muster volume restore VOLUME --as NAME` restores the dump"
                 ),
             });
         }
@@ -195,7 +195,7 @@ impl<'a> Listing<'a> {
         };
         Err(Status::failed_precondition(format!(
             "backup {} was made together with one of volume {other}, which the store lacks; \
-                 choose another, or restore volume {} alone with --only",
+                 choose another, or restore this one alone with `muster volume restore --only {}`",
             backup.short_id(),
             self.volumes[0]
         )))

@@ -47,8 +47,9 @@ impl RouteKeeper {
                 }
             } else {
                 let outside = format!(
-                    "no DNS zone of the cluster contains {name}; add its zone with `muster dns-zone add`, or lead the \
-                     name into one with a CNAME record"
+                    "no DNS zone of the cluster contains {name}; add its zone with \
+                     `muster dns-zone add --provider PROVIDER --credentials SECRET ZONE`, or lead the name \
+                     into one with a CNAME record"
                 );
                 let alias = lookup::alias(resolver.as_ref(), &name).await;
                 alias

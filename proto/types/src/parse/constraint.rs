@@ -26,7 +26,7 @@ pub fn constraint(text: &str) -> Result<Constraint, ParseError> {
             Err("its value is between symbols outside ASCII, and is not in ' or \" quotes")
         }
         None if names_another(value) => {
-            Err("it holds a second constraint, which needs a --constraint of its own")
+            Err("it holds a second constraint, which needs a flag or an entry of its own")
         }
         None => Ok(value),
     })
@@ -254,8 +254,8 @@ mod tests {
                 constraint,
                 text,
                 &format!(
-                    "invalid constraint {text:?}: it holds a second constraint, which needs a \
-                     --constraint of its own; {ACCEPTED}"
+                    "invalid constraint {text:?}: it holds a second constraint, which needs a flag or an \
+                     entry of its own; {ACCEPTED}"
                 ),
             );
         }

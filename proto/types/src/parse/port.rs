@@ -30,7 +30,7 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     if is_list(text) {
         return Err(reject(
             text,
-            "it holds several ports, and each needs a --publish of its own",
+            "it holds several ports, and each needs a flag or an entry of its own",
         ));
     }
     let (ports, protocol) = match text.split_once('/') {
@@ -274,11 +274,11 @@ mod tests {
             ),
             (
                 "8080:8000,9090:9000",
-                "it holds several ports, and each needs a --publish of its own",
+                "it holds several ports, and each needs a flag or an entry of its own",
             ),
             (
                 "8080:8000 9090:9000",
-                "it holds several ports, and each needs a --publish of its own",
+                "it holds several ports, and each needs a flag or an entry of its own",
             ),
             ("8080:80 ", "\"80 \" is not a port from 0 to 65535"),
             ("70000:80", "\"70000\" is not a port from 0 to 65535"),

@@ -61,7 +61,7 @@ fn text(content: &[u8]) -> Result<&str, ContentError> {
     std::str::from_utf8(content).map_err(|_| {
         ContentError::new(
             "content with placeholders has to be UTF-8 text",
-            "convert it, or store it without --template-driver",
+            "convert it, or store it without --template-driver, or template_driver in the Compose file",
         )
     })
 }

@@ -106,8 +106,8 @@ impl ServiceSpec {
 #[must_use]
 pub fn reserved(key: &str) -> String {
     let instead = match key {
-        HELD => ", and use `muster service scale` to stop a service",
-        RUN_OF | RUN_KIND => ", and use `muster service run` for a single run",
+        HELD => ", and use `muster service scale SERVICE=0` to stop a service",
+        RUN_OF | RUN_KIND => ", and use `muster service run SERVICE COMMAND` for a single run",
         _ => "",
     };
     format!("only Muster sets the label {key}; remove it{instead}")

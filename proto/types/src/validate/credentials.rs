@@ -25,7 +25,7 @@ pub fn credentials(credentials: &RegistryCredentials) -> Result {
         return Err(ValidationError::new(
             "username",
             format!("the credentials for {registry} have no user name"),
-            "name one with --username",
+            "log in with `muster registry login --username NAME SERVER`",
         ));
     }
     if credentials.username.len() > USERNAME_BYTES_MAX
@@ -89,7 +89,7 @@ mod tests {
             said("", token(&"a".repeat(SECRET_BYTES_MAX + 1))),
         ];
         expect_test::expect![[r#"
-            the credentials for docker.io have no user name; name one with --username
+            the credentials for docker.io have no user name; log in with `muster registry login --username NAME SERVER`
             "an\nna" cannot be the name of a user at docker.io; use up to 256 characters on one line
             the password for docker.io is empty; give the one that the registry issued
             the identity token for docker.io is larger than 16KiB; check that it is the right one"#]].assert_eq(&messages.join("\n"));

@@ -46,7 +46,7 @@ pub fn network_spec(spec: &NetworkSpec) -> Result {
         return Err(ValidationError::new(
             "subnet",
             "a gateway or a range of addresses needs a subnet",
-            "add one, like --subnet 10.9.0.0/24",
+            "add one, like --subnet 10.9.0.0/24, or ipam in the Compose file",
         ));
     }
     if let (Some(within), Some(gateway)) = (spec.subnet, spec.gateway)

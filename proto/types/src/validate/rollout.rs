@@ -12,7 +12,8 @@ pub(super) fn check(kind: &str, config: &UpdateConfig, stops_in_isolation: bool)
         return Err(ValidationError::new(
             format!("{kind}.order"),
             format!(
-                "the {kind} order start-first runs two tasks of a slot at once, but --on-isolation stop allows only one"
+                "the {kind} order start-first runs two tasks of a slot at once, but a service that stops in \
+                 isolation may have only one"
             ),
             "use the order auto or stop-first, or add the label muster.on_isolation=keep",
         ));

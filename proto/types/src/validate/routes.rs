@@ -20,11 +20,14 @@ pub(super) fn check(spec: &ServiceSpec) -> Result {
         return Ok(());
     };
     let (happened, to_do) = if spec.update.canary == 0 {
-        ("there are no canaries to analyze", "add --canary 1")
+        (
+            "there are no canaries to analyze",
+            "add --canary 1, or x-muster.canary.replicas to the Compose file",
+        )
     } else if routes.iter().all(|route| route.port == 0) && !spec.enables_traefik() {
         (
             "canaries are judged by the requests through a route, and the service has none",
-            "add a route, or use --canary-weight 0",
+            "add a route, or use --canary-weight 0, or set x-muster.canary.weight to 0 in the Compose file",
         )
     } else if !(Percent(1)..=Percent::ALL).contains(&analysis.weight)
         || analysis.max_errors > Percent::ALL

@@ -70,7 +70,7 @@ impl VolumeObstacle {
     /// Returns the next steps for a volume that waits for unreported nodes. `restore` is the advice about backups.
     pub(crate) fn while_unreported(name: &str, restore: &str) -> String {
         format!(
-            "start those hosts, or give up their data: remove lost ones with `muster node rm --force`, \
+            "start those hosts, or give up their data: remove lost ones with `muster node rm --force NODE`, \
              {restore}keep the present copy with \
              `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
         )
@@ -158,7 +158,7 @@ impl VolumeObstacle {
                 other_node,
             } => format!(
                 "volume {name} is on node {node}, but volume {other} is on node {other_node}; \
-                 move one of them with `muster volume move`"
+                 move one of them with `muster volume move VOLUME`"
             ),
             Self::Writer { node, task } => {
                 format!(
@@ -188,7 +188,7 @@ struct NextStep<'a> {
 impl fmt::Display for NextStep<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, rejection } = self;
-        let moving = "move the data with `muster volume move`";
+        let moving = "move the data with `muster volume move VOLUME`";
         match rejection {
             FilterFailure::NodePaused | FilterFailure::NodeDrained => {
                 write!(

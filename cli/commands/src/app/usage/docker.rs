@@ -16,17 +16,18 @@ pub(super) enum Equivalent {
 }
 
 const ENGINE: Equivalent = Missing(
-    "containers belong to services; use `muster service ps`, `logs` and `update`, or \
+    "containers belong to services; use `muster service ps SERVICE`, `logs` and `update`, or \
      `muster exec` for a command in a container",
 );
 const IMAGES: Equivalent =
-    Missing("use docker for this; `muster image push` sends an image to the cluster");
+    Missing("use docker for this; `muster image push IMAGE` sends an image to the cluster");
 const ADVERTISED: Equivalent = Missing(
     "networks use the advertised address of each node; set that one with `--advertise-addr`",
 );
 const ONE_SUBNET: Equivalent = Missing("a network has one IPv4 subnet; leave it out");
 const PROJECTS: Equivalent = Missing(
-    "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; `muster stack` has the others",
+    "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; `muster stack --help` \
+     lists the others",
 );
 const GRACE_PERIOD: Equivalent = Missing(
     "a replaced task gets its stop_grace_period; set that in the Compose file, or run `muster stop -t N` first",
@@ -70,7 +71,7 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("images", Command("image ls")),
     (
         "inspect",
-        Missing("use `muster service inspect` or `muster node inspect`"),
+        Missing("use `muster service inspect SERVICE` or `muster node inspect`"),
     ),
     ("kill", ENGINE),
     ("load", Command("image load")),
@@ -84,7 +85,10 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("pull", Command("image pull")),
     ("push", Command("image push")),
     ("rename", ENGINE),
-    ("rm", Missing("use `muster service rm` or `muster node rm`")),
+    (
+        "rm",
+        Missing("use `muster service rm SERVICE` or `muster node rm NODE`"),
+    ),
     ("rmi", Command("image rm")),
     ("save", IMAGES),
     ("scale", Command("service scale")),
@@ -262,7 +266,7 @@ const NO_EXIT_CODE: Equivalent = Missing(
     "`muster up` returns once the services run; `muster run SERVICE` waits for a command and returns its exit code",
 );
 const RENEWED_VOLUMES: Equivalent = Missing(
-    "`muster up` deletes no data; remove the service, and then its volumes with `muster volume rm`",
+    "`muster up` deletes no data; remove the service, and then its volumes with `muster volume rm VOLUME`",
 );
 const NO_WATCH: Equivalent =
     Missing("run `muster up` again after a change; it sends the files that differ");
@@ -273,8 +277,9 @@ const BUILD_OUTPUT: Equivalent =
 const OF_SERVICE: Equivalent = Missing(
     "a run has the settings of its service; define a service with this one in the Compose file, such as in a profile",
 );
-const NO_TRAFFIC: Equivalent =
-    Missing("a run gets no traffic; leave it out, and reach its task with `muster port-forward`");
+const NO_TRAFFIC: Equivalent = Missing(
+    "a run gets no traffic; leave it out, and reach its task with `muster port-forward SERVICE PORT`",
+);
 
 /// Flags of `docker compose up`.
 const COMPOSE_UP: Flags = &[
@@ -364,8 +369,7 @@ const RUN: Flags = &[
     (
         "link",
         Missing(
-            "services of one network reach each other by name; create it with \
-             `muster network create`",
+            "services of one network reach each other by name; create it with `muster network create NAME`",
         ),
     ),
     ("m", Flag("limit-memory")),

@@ -176,7 +176,7 @@ async fn warn_about_suspended_tokens(daemon: &Daemon, out: &mut Out) {
     }
     out.warn(&[format!(
         "these tokens are suspended, because they may have been removed after the backup: {}; run \
-         `muster token confirm` or `muster token rm` for each",
+         `muster token confirm NAME` or `muster token rm NAME` for each",
         suspended_names.join(", ")
     )]);
 }
@@ -187,7 +187,7 @@ pub(crate) fn describe_volumes(pinned_volumes: u32, awaits_nodes: bool, context:
     if awaits_nodes {
         context.out.note(
             "stopped tasks with pinned volumes wait until every node has reported its copies; start \
-             the hosts that you still have, and remove the others with `muster node rm --force`",
+             the hosts that you still have, and remove the others with `muster node rm --force NODE`",
         );
     }
     if pinned_volumes > 0 {

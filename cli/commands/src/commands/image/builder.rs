@@ -156,7 +156,7 @@ impl ImageBuilder {
         let archive = self.export_archive(name).await.map_err(|error| {
             Error::Failed(format!(
                 "cannot export image {name}: {error}; read its output above, and check that TMPDIR has \
-                 room, or send the image's file with `muster image push --archive`"
+                 room, or send the image's file with `muster image push --archive FILE {name}`"
             ))
         })?;
         image.add(archive, name).map_err(|error| {

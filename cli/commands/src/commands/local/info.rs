@@ -235,7 +235,7 @@ fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo) -> String {
     let Some(membership) = &host.membership else {
         lines.top(
             "Cluster",
-            "none; start one with `muster init`, or join one with `muster join`",
+            "none; start one with `muster init`, or join one with `muster join --token TOKEN HOST:PORT`",
         );
         return lines.text();
     };

@@ -92,7 +92,7 @@ pub(super) async fn print(
     }
     if !has_any_address {
         context.out.note(
-            "no service has a published port or a route; `muster port-forward` reaches the others",
+            "no service has a published port or a route; `muster port-forward SERVICE PORT` reaches the others",
         );
     }
     lines.iter().try_for_each(|line| context.out.line(line))

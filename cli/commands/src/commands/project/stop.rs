@@ -159,7 +159,7 @@ async fn check_leader_stops(wave: &[&ServiceView], daemon: &Daemon) -> Result<()
     }
     Err(Error::Failed(
         "nothing was stopped: the leader runs a version before 0.4; upgrade all managers, or use \
-         `muster service scale`"
+         `muster service scale SERVICE=0`"
             .to_owned(),
     ))
 }

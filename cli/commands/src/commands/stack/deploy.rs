@@ -391,7 +391,7 @@ pub(in crate::commands) fn check_context(
         // A CI job has no stored contexts, and gives its address a name in this way.
         return Ok(());
     } else {
-        "create it with `muster context add`, or set MUSTER_CONTEXT to its name beside MUSTER_HOST"
+        "create it with `muster context add NAME ADDRESS`, or set MUSTER_CONTEXT to its name beside MUSTER_HOST"
     };
     Err(Error::Failed(format!(
         "nothing was changed: the file is for the context {}, and this command goes to {current}; {next_step}",

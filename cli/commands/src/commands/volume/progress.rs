@@ -173,7 +173,7 @@ fn warnings(operation: &v1::VolumeOperation) -> Vec<String> {
     for task in &operation.killed_tasks {
         warnings.push(format!(
             "task {task} did not stop in time and was killed, so the data is as after a crash; \
-             give its service a longer --stop-grace-period"
+             give its service a longer --stop-grace-period, or stop_grace_period in the Compose file"
         ));
     }
     if operation.is_direct {

@@ -37,7 +37,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if item.origin() == FormerOrigin::ProjectFiles {
         return Err(Error::Failed(format!(
             "{reference} has only the files that a deployment has replaced or removed; bring them back with \
-             `muster stack rollback`, or write them to an archive with `muster volume export --former {reference}`"
+             `muster stack rollback STACK`, or write them to an archive with \
+             `muster volume export --former {reference}`"
         )));
     }
     let existing_volume = daemon.list_volumes(vec![name.clone()], false).await?.pop();

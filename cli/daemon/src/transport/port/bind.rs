@@ -45,7 +45,7 @@ pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     bound.with_context(|| {
         format!(
             "cannot listen on {address}; stop the process that uses it, or name another address \
-             with `muster daemon --listen-addr`"
+             with `muster daemon --listen-addr ADDRESS`"
         )
     })
 }

@@ -588,7 +588,8 @@ fn drain_move(
             .count()
     };
     let mut targets = group.targets(view).map_err(|error| {
-        let mut reason = format!("{error}, or drain with --keep-volumes");
+        let mut reason = format!("{error}, or leave the volumes there with \
+             `muster node update --availability drain --keep-volumes NODE`");
         if group.names.len() > VolumeGroup::of(state, name).names.len() {
             reason.push_str(
                 "; a drain moves the volumes of a project together, and `muster volume move` separates them",

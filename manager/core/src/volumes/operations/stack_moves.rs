@@ -56,7 +56,7 @@ const ROUNDS_MAX: u32 = 3;
 pub enum StackMoveError {
     #[error(
         "stack {0} has no home, because all its services spread over the nodes; move one volume with \
-         `muster volume move`, or empty a node with `muster node update --availability drain`"
+         `muster volume move VOLUME`, or empty a node with `muster node update --availability drain NODE`"
     )]
     NoHome(String),
     #[error("stack {0} is being deployed; repeat the command when that has finished")]

@@ -83,7 +83,7 @@ pub(super) async fn restore(
         .into_inner();
     if let Some(backup) = &response.backup {
         context.out.note(format_args!(
-            "read backup {} of {}; `muster volume restore` brings back the volumes of lost nodes",
+            "read backup {} of {}; `muster volume restore VOLUME` brings back the volumes of lost nodes",
             backup.short_id(),
             Timestamp::from_millis(backup.created_at)
         ));

@@ -124,11 +124,11 @@ fn advice(kind: ExposedKind) -> (&'static str, &'static str) {
         ),
         ExposedKind::Token => (
             "tokens that trust a former key of the access port:",
-            "run `muster token create` and `muster token rm`",
+            "run `muster token create --role ROLE NAME` and `muster token rm NAME`",
         ),
         ExposedKind::OwnCertificate => (
             "your own certificates:",
-            "run `muster cert add` with a new key, and have the former one revoked",
+            "run `muster cert add CERTIFICATE` with a new key, and have the former one revoked",
         ),
         ExposedKind::UnrevokedCertificate => (
             "former certificates that are not revoked:",
@@ -148,15 +148,15 @@ fn advice(kind: ExposedKind) -> (&'static str, &'static str) {
         ),
         ExposedKind::AcmeBinding => (
             "ACME binding:",
-            "get a new one, then run `muster cluster update --acme-eab`",
+            "get a new one, then run `muster cluster update --acme-eab BINDING`",
         ),
         ExposedKind::Store => (
             "stores that a former password opens:",
-            "once you need none of the backups, run `muster backup-store rm`",
+            "once you need none of the backups, run `muster backup-store rm STORE`",
         ),
         ExposedKind::LogSink => (
             "the URL of the log sink",
-            "set it again with `muster cluster update --log-sink`, with a new key if it has one",
+            "set it again with `muster cluster update --log-sink URL`, with a new key if it has one",
         ),
         ExposedKind::Unspecified => (
             "others:",

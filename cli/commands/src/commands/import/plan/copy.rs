@@ -150,7 +150,7 @@ fn node_notes(swarm_node: &SwarmNode, muster_node: Option<&NodeView>) -> Vec<Str
             .is_some_and(|muster_value| muster_value != swarm_value)
         {
             notes.push(format!(
-                "label {key} of host {host} keeps its value in Muster; `muster node update` \
+                "label {key} of host {host} keeps its value in Muster; `muster node update NODE` \
                  changes it"
             ));
             break;
@@ -207,7 +207,7 @@ fn notes(survey: &SwarmSurvey, specs: &[&ServiceSpec]) -> BTreeSet<String> {
         {
             notes.insert(format!(
                 "a container on host {} is attached to network {}; connect it with \
-                 `muster network connect` after the switch",
+                 `muster network connect NETWORK CONTAINER` after the switch",
                 survey.hostname(&task.node_id),
                 survey.networks.get(id).map_or(id, |network| &network.name)
             ));

@@ -323,8 +323,8 @@ fn pinned_hosts<'a>(
         };
         let Some(host) = host else {
             return Err(format!(
-                "volume {name} is being copied, or Swarm does not reach it on node {}; wait, or \
-                 use `muster volume move`",
+                "volume {name} is being copied, or Swarm does not reach it on node {}; wait, or use \
+                 `muster volume move VOLUME`",
                 volume.node_name
             ));
         };
@@ -337,7 +337,7 @@ fn pinned_hosts<'a>(
             if previous_host.is_some_and(|previous_host| previous_host != host) {
                 return Err(format!(
                     "Swarm cannot place the tasks of {user} at volumes on several nodes; bring \
-                     them to one with `muster volume move`"
+                     them to one with `muster volume move VOLUME`"
                 ));
             }
         }

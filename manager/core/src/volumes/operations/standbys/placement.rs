@@ -51,7 +51,7 @@ pub enum NoStandby {
     Unreadable(String),
     #[error(
         "volume {0} shares its files with volume {1}, so neither can be copied; mount paths that do not contain each \
-         other, or unpin an unused one with `muster volume rm`"
+         other, or unpin an unused one with `muster volume rm VOLUME`"
     )]
     Nested(String, String),
     /// Has the reasons of the other nodes.
