@@ -1,7 +1,8 @@
 //! Random numbers with which a manager distinguishes this host from a clone of it.
 //!
-//! A clone has the node's key, so a certificate does not identify a host. Each request that depends on the host carries a
-//! new challenge. The manager sends it to the node's recorded address, and the daemon there says whether it has issued it.
+//! A clone has the node's key, so a certificate does not identify a host. Each request that depends on the host
+//! carries a new challenge. The manager sends it to the node's recorded address, and the daemon there says whether it
+//! has issued it.
 //!
 //! The challenges belong to the process, because its agent may restart between a request and the check. They are drawn
 //! for each request, because the clone of a running virtual machine also has its memory.

@@ -7,6 +7,7 @@
 //! should know ([`muster_core::assign`]) nor what follows from its reports.
 
 mod cleanup;
+pub(crate) mod clones;
 mod diff;
 mod files;
 mod filled;
@@ -31,7 +32,11 @@ use muster_proto::v1::{
     self, agent_message,
     dispatcher_server::{self, DispatcherServer},
 };
-use muster_raft::{consensus::leadership::QuorumContact, platform::clock::Clock, replica::Replica};
+use muster_raft::{
+    consensus::{leadership::QuorumContact, members::Members},
+    platform::clock::Clock,
+    replica::Replica,
+};
 use muster_types::assignment::{AGENT_MESSAGE_BYTES_MAX, MANAGER_MESSAGE_BYTES_MAX};
 use tokio::{
     sync::mpsc,
@@ -57,6 +62,7 @@ pub struct Dispatcher {
     pub(crate) cluster_key: ClusterKey,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) replica: Replica,
+    pub(crate) members: Members,
     pub(crate) quorum_contact: QuorumContact,
     pub(crate) leases: Leases,
     pub(crate) reports: ReportBatcher,
@@ -83,6 +89,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<Streaming<v1::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let peer = muster_ca::peer(&request)?;
+        let source = request.remote_addr().map(|address| address.ip());
         let mut inbound = request.into_inner();
         let hello = first_message(&mut inbound).await?;
         // Fails unless this manager leads. After it, a node that was just admitted is known here.
@@ -93,6 +100,13 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let node = self
             .replica
             .read(|state| hello::check(&hello, &peer, state))?;
+        let applicant = clones::Applicant {
+            node,
+            advertised: &hello.advertise_addr,
+            source,
+            challenge: hello.challenge,
+        };
+        clones::check(self, applicant).await?;
         let down = self.leases.down_now();
         if let Some(command) = self
             .replica

@@ -41,6 +41,7 @@ use tonic::Status;
 use crate::{
     dispatcher::{
         Dispatcher,
+        clones::KnownClones,
         reports::ReportBatcher,
         route_table::RouteTables,
         sessions::{ClosedPorts, Sessions},
@@ -84,6 +85,7 @@ pub struct Handle {
     pub(crate) leases: Leases,
     pub(crate) reports: ReportBatcher,
     pub(crate) sessions: Sessions,
+    pub(crate) clones: KnownClones,
     pub(crate) route_tables: Arc<RouteTables>,
     pub(crate) node_copies: Arc<NodeCopies>,
     pub(crate) attempts: Attempts,
@@ -242,6 +244,7 @@ impl Handle {
             cluster_key: self.config.cluster_key.clone(),
             clock: self.platform.clock.clone(),
             replica: self.replica.clone(),
+            members: self.members.clone(),
             quorum_contact: self.quorum_contact.clone(),
             leases: self.leases.clone(),
             reports: self.reports.clone(),

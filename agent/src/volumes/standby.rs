@@ -115,8 +115,8 @@ impl Standbys {
         }
     }
 
-    /// Makes the next orders count even if they are older than the last ones. A session begins with the leader's current
-    /// state, so such orders show that this state has gone back.
+    /// Makes the next orders count even if they are older than the last ones. A session begins with the leader's
+    /// current state, so such orders show that this state has gone back.
     pub(crate) fn begin_session(&self) {
         self.awaits_first_orders.store(true, Ordering::Relaxed);
     }

@@ -2,6 +2,7 @@
 //! change is recorded on disk before it begins so that the next daemon can finish it.
 
 pub(super) mod address;
+pub(super) mod clone;
 mod engine_view;
 pub(super) mod locking;
 pub(crate) mod membership;
@@ -70,6 +71,8 @@ pub(super) struct Host {
     changed: watch::Sender<Option<Membership>>,
     /// This host's manager waits for its unlock key.
     locked: AtomicBool,
+    /// Set while this host knows that it is a clone.
+    cloned: std::sync::Mutex<Option<clone::ClonedIdentity>>,
     failures: (
         mpsc::Sender<anyhow::Error>,
         Mutex<mpsc::Receiver<anyhow::Error>>,
@@ -105,6 +108,7 @@ impl Host {
             member: Mutex::new(None),
             changed: watch::Sender::new(None),
             locked: AtomicBool::new(false),
+            cloned: std::sync::Mutex::default(),
             failures: (sender, Mutex::new(receiver)),
         };
         match Record::read(&host.data_dir.member())? {
@@ -122,6 +126,9 @@ impl Host {
     }
 
     async fn resume(&self, record: Record) -> anyhow::Result<()> {
+        if record.phase == Phase::Member && self.detect_clone(&record).await {
+            return Ok(());
+        }
         match record.phase {
             Phase::Member if record.is_locked() => self.stay_locked(),
             Phase::Member => {
@@ -301,11 +308,16 @@ impl Host {
         }
     }
 
-    /// Makes this host a node of an existing cluster.
+    /// Makes this host a node of an existing cluster. A clone first gives up the identity that it has copied.
     pub(super) async fn join(
         &self,
         request: &v1::JoinClusterRequest,
     ) -> anyhow::Result<JoinOutcome> {
+        if self.cloned_identity().is_some() {
+            // A mistyped command must leave the clone as it is.
+            JoinArgs::read(request)?;
+            self.leave(Force::No).await?;
+        }
         let mut slot = self.member.lock().await;
         let earlier = self.reject_members(slot.as_ref())?;
         let wish = JoinArgs::read(request)?;

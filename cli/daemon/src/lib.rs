@@ -127,6 +127,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let renewed = tokio::spawn(renewal::run(Arc::clone(&host), renewing.clone()));
     let locking = tokio::spawn(host::locking::follow(Arc::clone(&host), renewing.clone()));
     let moving = tokio::spawn(host::address::follow(Arc::clone(&host), renewing.clone()));
+    let cloning = tokio::spawn(host::clone::follow(Arc::clone(&host), renewing.clone()));
     tracing::info!(socket = %listener.path().display(), "ready");
     // Only this task waits for an engine that does not respond.
     let described = Arc::clone(&host);
@@ -161,6 +162,9 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     moving
         .await
         .context("the task that follows the host's address stopped unexpectedly")?;
+    cloning
+        .await
+        .context("the task that watches for a cloned identity stopped unexpectedly")?;
     // A client that watches a service would delay the graceful stop forever.
     let closed = async { tokio::join!(local, docker_api.wait()) };
     if tokio::time::timeout(socket::CLOSE_GRACE, closed)

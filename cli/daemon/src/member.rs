@@ -411,7 +411,7 @@ impl Member {
         self.shut_down_manager().await;
     }
 
-    async fn shut_down_manager(&mut self) {
+    pub(super) async fn shut_down_manager(&mut self) {
         let Some(ManagerPart { part, .. }) = self.manager.take() else {
             return;
         };

@@ -37,13 +37,13 @@ mod volume;
 
 use muster_types::{event::Event, id::NodeId, time::Timestamp, version::Version};
 
-pub use self::touched::TouchedObjects;
 pub(crate) use self::{
     keys::note_departure,
     node::void_until,
     operation::interrupt_operations,
     stack::{interrupt_deployments, is_held_by_tasks},
 };
+pub use self::{report::is_recorded as is_report_recorded, touched::TouchedObjects};
 use crate::{
     cluster::events,
     command::{Command, CommandEntry},

@@ -68,6 +68,7 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (MEMBERSHIP, "Join", Audience::Newcomers),
     (MEMBERSHIP, "Renew", Audience::Renewers),
     (MEMBERSHIP, "Depart", Audience::Nodes),
+    (MEMBERSHIP, "NoteClone", Audience::Nodes),
     (MEMBERSHIP, "AttachContainer", Audience::Nodes),
     (MEMBERSHIP, "DetachContainer", Audience::Nodes),
     (RAFT, "Append", Audience::Managers),

@@ -95,9 +95,27 @@ impl membership_server::Membership for Membership {
         request: Request<v1::DepartRequest>,
     ) -> Result<Response<v1::DepartResponse>, Status> {
         let caller = muster_ca::peer(&request)?;
-        self.let_go(&caller, request.into_inner().force)
+        self.let_go(&caller, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn note_clone(
+        &self,
+        request: Request<v1::NoteCloneRequest>,
+    ) -> Result<Response<v1::NoteCloneResponse>, Status> {
+        let node = muster_ca::peer(&request)?.node_id;
+        let v1::NoteCloneRequest { is_leaving, ip } = request.into_inner();
+        let ip = ip.parse().map_err(|_invalid| {
+            Status::invalid_argument("the address of a clone must be an IP address")
+        })?;
+        self.up_to_date().await?;
+        if is_leaving {
+            self.handle.clones.forget(node, ip);
+        } else {
+            self.handle.clones.note(node, ip);
+        }
+        Ok(Response::new(v1::NoteCloneResponse {}))
     }
 
     async fn attach_container(

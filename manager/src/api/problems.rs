@@ -8,7 +8,12 @@ use muster_core::{
 };
 use muster_proto::v1;
 use muster_raft::names::NodeNames;
-use muster_types::{node::Availability, problem::Problem, runs::ServiceRole, service::STACK_LABEL};
+use muster_types::{
+    node::Availability,
+    problem::{Problem, ProblemCause, SubjectKind},
+    runs::ServiceRole,
+    service::STACK_LABEL,
+};
 use tonic::{Response, Status};
 
 use crate::{
@@ -105,6 +110,12 @@ impl Handle {
         };
         let mut problems = problems::list(state, &facts);
         problems.extend(of_losses);
+        for (node, nodes) in self.clones.list() {
+            if let Some(name) = node_names.get(&node) {
+                let cause = ProblemCause::NodeCloned { nodes };
+                problems.push(Problem::new(SubjectKind::Node, name.clone(), cause));
+            }
+        }
         problems.sort_by(|one, other| one.subject.cmp(&other.subject));
         problems
     }

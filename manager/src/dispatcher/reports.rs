@@ -1,11 +1,11 @@
 //! Gathers the agents' reports about their tasks into few log entries. Reports are proposed at once
 //! if nothing is under way, and otherwise together with all others that arrive until the last batch
-//! is committed.
+//! is committed. Agents repeat all reports in each session, and those that the state has are left out.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::try_join_all;
-use muster_core::command::Command;
+use muster_core::{apply, command::Command, state::State};
 use muster_raft::{
     consensus::proposer,
     replica::{ProposeError, Replica},
@@ -103,9 +103,10 @@ impl Service {
                 first = self.queue.recv() => first,
             };
             let Some(first) = first else { return };
-            let (reports, waiter) = self.gather(first);
-            let command = Command::ReportTasks { reports };
-            let Some(outcome) = stop.run_until_cancelled(self.commit(command)).await else {
+            let (mut reports, waiter) = self.gather(first);
+            // The previous batch is applied, so the state has all earlier reports.
+            self.replica.read(|state| retain_news(state, &mut reports));
+            let Some(outcome) = stop.run_until_cancelled(self.commit(reports)).await else {
                 return;
             };
             for caller in waiter {
@@ -116,7 +117,11 @@ impl Service {
     }
 
     /// Waits for room on the disk. An error would close the sessions, which carry the heartbeats too.
-    async fn commit(&self, command: Command) -> Result<(), ProposeError> {
+    async fn commit(&self, reports: Vec<(NodeId, TaskReport)>) -> Result<(), ProposeError> {
+        if reports.is_empty() {
+            return Ok(());
+        }
+        let command = Command::ReportTasks { reports };
         loop {
             match self.replica.propose(command.clone()).await {
                 Err(ProposeError::DiskFull) => sleep(DISK_RETRY).await,
@@ -148,4 +153,15 @@ impl Service {
         }
         (reports, waiter)
     }
+}
+
+/// Removes the reports that would change nothing. A report stays if an earlier one of the batch changes its task.
+fn retain_news(state: &State, reports: &mut Vec<(NodeId, TaskReport)>) {
+    let mut changed = BTreeSet::new();
+    reports.retain(|(node, report)| {
+        if !apply::is_report_recorded(state, *node, report) {
+            changed.insert(report.task_id);
+        }
+        changed.contains(&report.task_id)
+    });
 }

@@ -378,6 +378,7 @@ impl Session {
                 self.leases
                     .set_shutting_down(self.node, heartbeat.is_shutting_down);
                 self.leases.renew(self.node, self.timing.lease);
+                self.seated.note_heartbeat();
                 self.grant(LeaseRequest {
                     sequence: heartbeat.sequence,
                     fences: heartbeat.fences,

@@ -5,6 +5,7 @@ use super::volume_requests::{self, Inbox, NodeVolumes};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use muster_core::volumes::image_volumes::FailedPin;
@@ -12,7 +13,10 @@ use muster_types::{
     endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
     route::report::DeadPort, route::report::RouteReport, volume::ForeignWriter,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::log_streams::Request;
@@ -41,6 +45,8 @@ struct SessionTable {
 struct SessionEntry {
     number: u64,
     replaced: CancellationToken,
+    /// The time of the last heartbeat, or of the greeting.
+    heartbeat_at: Instant,
     log_requests: mpsc::Sender<Request>,
     /// The node's ability to have networks, as it last described it.
     networking: Option<Networking>,
@@ -73,6 +79,7 @@ impl Sessions {
         let seat = SessionEntry {
             number,
             replaced: replaced.clone(),
+            heartbeat_at: Instant::now(),
             log_requests: sender,
             networking: None,
             routes: Arc::default(),
@@ -89,6 +96,15 @@ impl Sessions {
             log_requests,
             volume_requests,
         }
+    }
+
+    /// Returns the time since the last heartbeat of the node's session, or None if the node has no session here.
+    pub(super) fn silence(&self, node: NodeId) -> Option<Duration> {
+        let table = self.table();
+        table
+            .seats
+            .get(&node)
+            .map(|seat| seat.heartbeat_at.elapsed())
     }
 
     /// Returns the channel for log requests to the node's session, or None if the node has no
@@ -223,6 +239,10 @@ impl SessionTable {
 }
 
 impl SessionGuard {
+    pub(super) fn note_heartbeat(&self) {
+        self.edit(|seat| seat.heartbeat_at = Instant::now());
+    }
+
     pub(super) fn set_networking(&self, networking: Networking) {
         self.edit(|seat| seat.networking = Some(networking));
     }

@@ -279,6 +279,7 @@ pub(super) async fn start(
         latest: Arc::default(),
         access: Arc::default(),
         run_leases: Arc::default(),
+        clones: Default::default(),
         manager_changes: Arc::new(Semaphore::new(1)),
         streams: Streams::default(),
     };

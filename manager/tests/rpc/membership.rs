@@ -113,7 +113,7 @@ pub(crate) async fn renew_showing(
 }
 
 async fn depart(bench: &Bench, id: NodeId) -> Result<(), Status> {
-    let request = requested_by(id, v1::DepartRequest { force: false });
+    let request = requested_by(id, v1::DepartRequest::default());
     soon("depart", bench.membership().depart(request))
         .await
         .map(|_| ())

@@ -79,7 +79,7 @@ async fn remove(control: &mut ControlClient<Channel>, id: u64, force: bool) -> R
 }
 
 async fn depart(bench: &Bench, id: u64) -> Result<(), Status> {
-    let mut request = Request::new(v1::DepartRequest { force: false });
+    let mut request = Request::new(v1::DepartRequest::default());
     request
         .metadata_mut()
         .insert(CALLER, node(id).to_string().parse().unwrap());

@@ -56,12 +56,15 @@ impl Host {
     /// Returns the announced membership. The member itself is locked for as long as a `join` waits.
     fn announced(&self) -> anyhow::Result<Option<Membership>> {
         let announced = self.changed.borrow().clone();
+        let clone_notice = self.cloned_identity().map(|cloned| cloned.notice());
         Ok(match announced {
             Some(membership) => Some(membership),
             // The host may be a member whose parts did not start.
             None => Record::read(&self.data_dir.member())?
                 .filter(|record| record.phase == Phase::Member)
-                .map(|record| Membership::of_nothing_but(record, &self.data_dir.agent())),
+                .map(|record| {
+                    Membership::of_nothing_but(record, &self.data_dir.agent(), clone_notice)
+                }),
         })
     }
 

@@ -16,6 +16,8 @@ pub(crate) struct Membership {
     managers: ManagerAddresses,
     /// None for a member whose parts did not start.
     agent: Option<muster_agent::Handle>,
+    /// Set if the parts do not run because this host is a clone.
+    clone_notice: Option<String>,
 }
 
 impl Membership {
@@ -27,16 +29,22 @@ impl Membership {
             managers: ManagerAddresses::of(&agent, &record),
             record,
             agent: Some(agent),
+            clone_notice: None,
         }
     }
 
     /// Describes a member whose parts did not start. `agent` is the agent's directory. Blocking.
-    pub(crate) fn of_nothing_but(record: Record, agent: &Path) -> Self {
+    pub(crate) fn of_nothing_but(
+        record: Record,
+        agent: &Path,
+        clone_notice: Option<String>,
+    ) -> Self {
         Self {
             manager: None,
             managers: ManagerAddresses::remembered(agent, &record),
             record,
             agent: None,
+            clone_notice,
         }
     }
 
@@ -71,5 +79,6 @@ impl Membership {
         self.agent
             .as_ref()
             .and_then(muster_agent::Handle::session_problem)
+            .or_else(|| self.clone_notice.clone())
     }
 }

@@ -1,6 +1,7 @@
 //! Teardown of a membership, and cleanup after an incomplete setup or teardown.
 
 use anyhow::bail;
+use muster_types::lock::MutexExt;
 
 use super::{Force, Host, LeaveOutcome};
 use crate::{
@@ -66,7 +67,9 @@ impl Host {
     /// Removes everything that belongs to a membership that was terminated or never started.
     pub(super) async fn erase(&self) -> anyhow::Result<()> {
         self.engine.release().await;
-        member::erase(&self.data_dir)
+        member::erase(&self.data_dir)?;
+        *self.cloned.locked() = None;
+        Ok(())
     }
 
     /// Leaves the cluster from a host that runs no parts of a member. The host may still have a
@@ -74,6 +77,11 @@ impl Host {
     async fn part_without_parts(&self, force: Force) -> anyhow::Result<(Record, Vec<String>)> {
         match Record::read(&self.data_dir.member())? {
             Some(record) if record.phase == Phase::Leaving => Ok((record, Vec::new())),
+            // The node belongs to another host, and stays in the cluster.
+            Some(record) if self.cloned_identity().is_some() => {
+                self.part_as_clone().await;
+                Ok((self.leaving(record)?, Vec::new()))
+            }
             Some(record) if record.phase == Phase::Member && record.is_locked() => {
                 let warnings = leave::part_locked(record.node_id, force)?;
                 Ok((self.leaving(record)?, warnings))
@@ -110,6 +118,9 @@ impl Host {
                  with `muster leave`",
                 member.record().cluster_id
             );
+        }
+        if let Some(cloned) = self.cloned_identity() {
+            bail!("{}", cloned.notice());
         }
         let Some(record) = Record::read(&self.data_dir.member())? else {
             return Ok(None);

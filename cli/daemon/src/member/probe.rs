@@ -1,4 +1,4 @@
-//! Responds to the probes that `muster doctor` sends from other nodes.
+//! Responds to the probes that `muster doctor` sends from other nodes, and to the managers' checks for clones.
 //!
 //! Only members can call it. A connection back to the caller closes after the handshake, and the response
 //! shows only whether the caller's own certificate was at that address.
@@ -66,6 +66,7 @@ impl NodeDoctor for Responder {
             time: WallClock.now().millis(),
             called_back,
             nodes: replica.as_ref().map(targets).unwrap_or_default(),
+            knows_challenge: Some(muster_agent::challenge::is_own(request.challenge)),
             padding: request.padding,
         }))
     }

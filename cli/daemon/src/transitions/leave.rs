@@ -81,7 +81,8 @@ async fn request_removal(
     record: &Record,
     force: Force,
 ) -> anyhow::Result<Vec<String>> {
-    let depart = |force| managers.depart(record.node_id, v1::DepartRequest { force });
+    let challenge = muster_agent::challenge::issue();
+    let depart = |force| managers.depart(record.node_id, v1::DepartRequest { force, challenge });
     let why_not = match (depart(false).await, force) {
         (Ok(()), _) => return Ok(Vec::new()),
         (Err(why), Force::No) => {

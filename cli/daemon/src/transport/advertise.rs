@@ -127,6 +127,14 @@ pub(crate) fn outward_ipv6() -> Option<IpAddr> {
     .filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.is_loopback()))
 }
 
+/// Returns the local address from which this host reaches `target`.
+pub(crate) fn towards(target: IpAddr) -> Option<IpAddr> {
+    match target {
+        IpAddr::V4(_) => outward(Ipv4Addr::UNSPECIFIED.into(), target),
+        IpAddr::V6(_) => outward(Ipv6Addr::UNSPECIFIED.into(), target),
+    }
+}
+
 /// Returns the local address that a packet to another network would carry. Connecting a UDP socket
 /// only looks up the route and sends nothing. The target is from a block reserved for documentation.
 fn outward(any: IpAddr, target: IpAddr) -> Option<IpAddr> {

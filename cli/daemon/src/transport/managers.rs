@@ -94,6 +94,19 @@ impl Managers {
         .await
     }
 
+    /// Reports that this host is a clone of the node whose certificate it has.
+    pub(crate) async fn note_clone(
+        &self,
+        request: v1::NoteCloneRequest,
+    ) -> Result<(), ManagerCallError> {
+        self.call_any(|channel| {
+            let mut client = MembershipClient::new(channel);
+            let request = request.clone();
+            async move { client.note_clone(request).await.map(drop) }
+        })
+        .await
+    }
+
     /// Requests an address for a container that was started without Muster.
     pub(crate) async fn attach(
         &self,

@@ -64,6 +64,17 @@ fn apply_one(
     Ok(())
 }
 
+/// Returns whether the state already has everything that the report says. Such a report needs no entry.
+#[must_use]
+pub fn is_recorded(state: &State, node: NodeId, report: &TaskReport) -> bool {
+    let Some(task) = state.task(report.task_id) else {
+        return false;
+    };
+    let is_current = task.node_id == Some(node) && task.fence == report.fence;
+    is_current
+        && merge(task, &report.status, state.stamped).is_ok_and(|status| status == task.status)
+}
+
 /// Returns the stored status updated with the agent's report.
 fn merge(task: &Task, reported: &TaskStatus, now: Timestamp) -> Result<TaskStatus, Rejection> {
     let stored = &task.status;

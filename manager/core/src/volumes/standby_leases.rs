@@ -15,7 +15,7 @@ use crate::state::State;
 pub enum LeaseVerdict {
     /// The tasks may serve for another lease.
     Granted,
-    /// A promotion has begun, or the state was restored and may lack one.
+    /// A promotion has begun, or the state was restored or has gone back, and may lack one.
     Withheld,
     /// The standby is gone and was not promoted. The tasks need no lease any more.
     Released,
@@ -35,6 +35,7 @@ pub fn verdict(state: &State, node: NodeId, id: StandbyId, volumes: &[String]) -
         Some(standby) if standby.primary != node || standby.promotion.is_some() => {
             LeaseVerdict::Withheld
         }
+        Some(_) if has_later_generation(state, &on_node) => LeaseVerdict::Withheld,
         Some(standby) if standby.is_recovered && may_be_promoted(state, &on_node) => {
             LeaseVerdict::Withheld
         }
@@ -50,10 +51,14 @@ pub fn verdict(state: &State, node: NodeId, id: StandbyId, volumes: &[String]) -
 /// Returns whether a restored state may lack a promotion of these volumes. A promotion takes them all at once, so one
 /// confirmed volume rules it out, unless a node has reported a later generation of another.
 fn may_be_promoted(state: &State, volumes: &[&Volume]) -> bool {
-    volumes.iter().all(|volume| is_in_doubt(state, volume))
-        || volumes
-            .iter()
-            .any(|volume| unknown_generation(state, volume).is_some())
+    volumes.iter().all(|volume| is_in_doubt(state, volume)) || has_later_generation(state, volumes)
+}
+
+/// Returns whether a node has reported a generation of one of the volumes that the state does not know.
+fn has_later_generation(state: &State, volumes: &[&Volume]) -> bool {
+    volumes
+        .iter()
+        .any(|volume| unknown_generation(state, volume).is_some())
 }
 
 /// Returns whether some of the volumes were promoted, and the node has yet to stop tasks. A promotion leaves a volume

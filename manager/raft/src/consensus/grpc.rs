@@ -16,7 +16,8 @@ use std::{
 
 use futures_util::{Stream, future::BoxFuture, stream};
 use muster_proto::v1::{
-    self, raft_client::RaftClient, snapshot_piece::Piece, whereabouts_client::WhereaboutsClient,
+    self, node_doctor_client::NodeDoctorClient, raft_client::RaftClient, snapshot_piece::Piece,
+    whereabouts_client::WhereaboutsClient,
 };
 use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{
@@ -245,6 +246,21 @@ impl Transport for Grpc {
             let result = client.tell(addresses).await;
             result
                 .map(|_response| ())
+                .map_err(|status| rejected(&status))
+        })
+    }
+
+    fn probe_daemon<'a>(
+        &'a self,
+        peer: &'a Peer,
+        request: v1::ProbeRequest,
+    ) -> BoxFuture<'a, Result<v1::ProbeResponse, TransportError>> {
+        // An open connection may lead to a host that no longer has the address.
+        let mut client = NodeDoctorClient::new(self.channel(peer, SHORT_PING_MAX));
+        Box::pin(async move {
+            let result = client.probe(request).await;
+            result
+                .map(tonic::Response::into_inner)
                 .map_err(|status| rejected(&status))
         })
     }

@@ -427,6 +427,17 @@ impl Members {
         }
     }
 
+    /// Returns whether the daemon at the node's address has issued the challenge. `None` if no daemon of that node
+    /// responds there, or one of version 0.3.
+    pub async fn knows_challenge(&self, peer: &Peer, challenge: u64) -> Option<bool> {
+        let request = v1::ProbeRequest {
+            challenge,
+            ..v1::ProbeRequest::default()
+        };
+        let response = self.network.transport.probe_daemon(peer, request).await;
+        response.ok()?.knows_challenge
+    }
+
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), MembersError> {
         match self.raft.change_membership(change, false).await {
             Ok(_) => Ok(()),

@@ -100,6 +100,17 @@ pub trait Transport: Debug + Send + Sync + 'static {
         )))))
     }
 
+    /// Probes the daemon of a node, which may be a worker. The default implementation sends nothing.
+    fn probe_daemon<'a>(
+        &'a self,
+        peer: &'a Peer,
+        _request: v1::ProbeRequest,
+    ) -> BoxFuture<'a, Result<v1::ProbeResponse, TransportError>> {
+        Box::pin(ready(Err(TransportError::Unreachable(format!(
+            "no connection to {peer}"
+        )))))
+    }
+
     /// Restricts future calls to these nodes. Connections to others may close.
     fn keep(&self, _nodes: &BTreeSet<NodeId>) {}
 }

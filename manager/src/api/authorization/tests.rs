@@ -217,6 +217,7 @@ fn each_method_lists_its_allowed_callers() {
         Membership/Depart: new worker, new manager, worker, demoted, manager
         Membership/DetachContainer: new worker, new manager, worker, demoted, manager
         Membership/Join: nobody, manager
+        Membership/NoteClone: new worker, new manager, worker, demoted, manager
         Membership/Renew: expired, new worker, new manager, worker, demoted, manager
         NodeContainers/CleanUp: new manager, demoted, manager
         NodeContainers/Exec: new manager, demoted, manager

@@ -8,6 +8,7 @@ use muster_core::{
     state::CommandOutcome,
 };
 use muster_proto::v1;
+use muster_raft::consensus::Peer;
 use muster_types::{
     id::NodeId,
     node::{Node, Role},
@@ -15,7 +16,11 @@ use muster_types::{
 use tonic::Status;
 
 use super::Membership;
-use crate::{handle::managers::Group, status};
+use crate::{
+    dispatcher::clones::{self, HostVerdict},
+    handle::managers::Group,
+    status,
+};
 
 /// Maximum attempts to demote the node. Its operator may change the node meanwhile, but not this
 /// often.
@@ -25,13 +30,22 @@ impl Membership {
     pub(super) async fn let_go(
         &self,
         caller: &PeerIdentity,
-        force: bool,
+        request: v1::DepartRequest,
     ) -> Result<v1::DepartResponse, Status> {
+        let v1::DepartRequest { force, challenge } = request;
         self.up_to_date().await?;
         let id = caller.node_id;
         let Some(node) = self.node(caller)? else {
             return Ok(v1::DepartResponse {});
         };
+        let recorded = Peer {
+            node_id: id,
+            address: node.address.clone(),
+        };
+        if clones::judge(&self.handle.members, &recorded, challenge).await == HostVerdict::Clone {
+            tracing::info!(node = %id, "a clone of a node has left; the node stays");
+            return Ok(v1::DepartResponse {});
+        }
         if !force {
             self.handle
                 .replica

@@ -449,7 +449,7 @@ async fn a_worker_cannot_renew_or_leave_for_another() {
     };
     assert!(is_renewed(ANOTHER_WORKER) && !is_renewed(WORKER));
 
-    let request = in_the_workers_name(v1::DepartRequest { force: false });
+    let request = in_the_workers_name(v1::DepartRequest::default());
     soon("leaving", another.depart(request))
         .await
         .expect("lets itself go");

@@ -158,6 +158,7 @@ async fn every_rpc_by_every_caller() {
         Membership/Join: nobody, manager
         Membership/Renew: expired, new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/Depart: new worker, new manager, worker, another worker, promoted, demoted, manager
+        Membership/NoteClone: new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/AttachContainer: new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/DetachContainer: new worker, new manager, worker, another worker, promoted, demoted, manager
         Raft/Append: new manager, demoted, manager
