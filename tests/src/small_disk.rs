@@ -50,7 +50,12 @@ impl SmallDisk {
     pub fn mount(at: &Path, mebibytes: u64) -> io::Result<Self> {
         let image = tempfile::Builder::new().prefix("muster-disk-").tempfile()?;
         image.as_file().set_len(mebibytes << 20)?;
-        run("mkfs.ext4", &["-q", "-F", "-m", "0"], image.path(), &[])?;
+        run(
+            "mkfs.ext4",
+            &["-q", "-F", "-m", "0", "-e", "remount-ro"],
+            image.path(),
+            &[],
+        )?;
         run("mount", &["-o", "loop"], image.path(), &[at])?;
         let disk = Self {
             mounted: at.to_owned(),
@@ -70,6 +75,11 @@ impl SmallDisk {
             self.image.path(),
             &[&self.mounted],
         )?)
+    }
+
+    /// Makes the file system read-only, as ext4 does after an error.
+    pub fn make_read_only(&self) -> anyhow::Result<()> {
+        muster_lab::ext4::make_read_only(&self.mounted, self.image.path())
     }
 
     fn filler(&self) -> PathBuf {

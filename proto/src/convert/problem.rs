@@ -98,6 +98,7 @@ causes! {
     MemoryLow { detail }
     HostLossRisk { nodes, detail }
     DiskLow { detail, users }
+    DiskFailed { detail, volumes, stops_node }
     ServiceOffline { detail }
     EngineUnavailable { detail }
     NetworksUnavailable { detail }

@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     time::Duration,
 };
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     endpoint::Protocol,
-    id::{NodeId, ServiceId},
+    id::{NodeId, ServiceId, TaskId},
     log_sink::{LogSinkOrders, LogSinkReport},
 };
 
@@ -41,6 +42,9 @@ pub struct NodeObservation {
     pub memory_peaks: BTreeMap<ServiceId, u64>,
     pub memory_shortage: Option<MemoryShortage>,
     pub full_disks: Vec<FullDisk>,
+    pub failed_disks: Vec<FailedDisk>,
+    /// Tasks that do not run yet, and whose current step on this node has missed its deadline.
+    pub stalled_tasks: BTreeSet<TaskId>,
     pub exposed_ports: BTreeSet<ExposedPort>,
     pub unreachable: BTreeMap<NodeId, TrafficPath>,
     /// The peers that have been reached, or are unreachable. Nothing is known yet of the others.
@@ -78,6 +82,36 @@ pub struct FullDisk {
     /// The volumes that have former data there, with its bytes, the largest first.
     #[serde(default)]
     pub former_data: Vec<(String, u64)>,
+}
+
+/// A disk on which a trial write fails for another reason than a lack of space.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedDisk {
+    pub path: String,
+    pub fault: DiskFault,
+    /// The daemon or the engine keeps its files there.
+    pub stops_node: bool,
+    /// The names of the volumes on it.
+    pub volumes: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskFault {
+    ReadOnly,
+    /// The file system reports errors of the device, or damage.
+    Errors,
+    Hangs,
+}
+
+impl fmt::Display for FailedDisk {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fault = match self.fault {
+            DiskFault::ReadOnly => "has become read-only",
+            DiskFault::Errors => "fails writes with I/O errors",
+            DiskFault::Hangs => "does not respond",
+        };
+        write!(out, "the disk of {} {fault}", self.path)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -117,6 +117,13 @@ pub enum ProblemCause {
         detail: String,
         users: Vec<String>,
     },
+    /// A disk takes no writes. `volumes` are pinned to it.
+    DiskFailed {
+        detail: String,
+        volumes: Vec<String>,
+        /// The daemon or the engine needs the disk, so the node takes no tasks.
+        stops_node: bool,
+    },
     /// Only the daemon of that manager knows this.
     ManagerLocked,
     ManagerUnreachable,
@@ -513,6 +520,7 @@ impl ProblemCause {
             | Self::NodeUnknown
             | Self::MemoryLow { .. }
             | Self::DiskLow { .. }
+            | Self::DiskFailed { .. }
             | Self::ServiceOffline { .. }
             | Self::EngineUnavailable { .. }
             | Self::NetworksUnavailable { .. }

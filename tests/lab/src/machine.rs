@@ -133,7 +133,7 @@ impl Machine {
     pub fn wipe(&self) -> Result<()> {
         let script = match self.disk {
             Disk::Image => {
-                r#"rm -f "$1"; truncate -s 4G "$1"; mkfs.ext4 -q -m 0 -E lazy_journal_init "$1""#
+                r#"rm -f "$1"; truncate -s 4G "$1"; mkfs.ext4 -q -m 0 -e remount-ro -E lazy_journal_init "$1""#
             }
             Disk::Directory => r#"rm -rf "$1"; mkdir "$1""#,
         };
@@ -260,6 +260,22 @@ impl Machine {
     /// Discards all writes that have not reached the disk, and fails further ones until the next boot.
     pub fn fail_disk(&self) -> Result<()> {
         crate::ext4::shut_down(&self.path("/var/lib"), &self.dir.join("disk"))
+    }
+
+    /// Makes a [`Disk::Image`] read-only, as ext4 does after an error. The machine keeps running.
+    pub fn make_disk_read_only(&self) -> Result<()> {
+        crate::ext4::make_read_only(&self.path("/var/lib"), &self.dir.join("disk"))
+    }
+
+    /// Powers the machine off, checks its [`Disk::Image`], and boots it again.
+    pub fn repair_disk(&self) -> Result<()> {
+        self.power_off()?;
+        // Exit codes below 4 mean that no error is left.
+        shell(
+            r#"e2fsck -f -y "$1" || [ $? -lt 4 ]"#,
+            &[&self.dir.join("disk").to_string_lossy()],
+        )?;
+        self.power_on()
     }
 
     /// Sets the wall clock of a machine with a [`Disk::Image`] to the real time plus `offset_seconds`. Running

@@ -173,6 +173,7 @@ impl Problem {
             Cause::DiskLow { .. } | Cause::ManagerDiskFull => {
                 format!("a disk of {name} is nearly full")
             }
+            Cause::DiskFailed { .. } => format!("a disk of {name} has failed"),
             Cause::MemoryLow { .. } => format!("{name} is short of memory"),
             Cause::DeploymentFailed { revision, .. } => {
                 format!("revision {revision} of {subject} failed")

@@ -20,6 +20,7 @@ impl ProblemCause {
             Self::MemoryLow { .. } => "memory-low",
             Self::HostLossRisk { .. } => "host-loss-risk",
             Self::DiskLow { .. } => "disk-low",
+            Self::DiskFailed { .. } => "disk-failed",
             Self::ServiceOffline { .. } => "service-offline",
             Self::ManagerLocked => "manager-locked",
             Self::ManagerUnreachable => "manager-unreachable",

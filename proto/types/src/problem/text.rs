@@ -87,6 +87,26 @@ impl Problem {
                      less for the host with `muster node update --system-memory SIZE {name}`"
                 ),
             ),
+            Cause::DiskFailed {
+                detail,
+                volumes,
+                stops_node,
+            } => {
+                let mut reason = detail.clone();
+                if *stops_node {
+                    reason.push_str(", so the node takes no new tasks");
+                }
+                if !volumes.is_empty() {
+                    reason = format!("{reason}; volumes on it: {}", volumes.join(", "));
+                }
+                (
+                    reason,
+                    format!(
+                        "move its tasks and volumes away with `muster node update --availability drain {name}`, \
+                         or repair the disk and restart the host"
+                    ),
+                )
+            }
             Cause::DiskLow { detail, users } => (
                 match users.as_slice() {
                     [] => detail.clone(),
