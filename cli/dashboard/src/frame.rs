@@ -118,7 +118,9 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
                         @if segment != "audit" || view.may(Rpc::ListAudit) {
                             a href=(path(&[segment])) aria-current=[(segment == current).then_some("page")] {
                                 (title)
-                                @if segment.is_empty() && incident_count > 0 { span #alarm .alarm { (incident_count) } }
+                                @if segment.is_empty() && incident_count > 0 {
+                                    span #alarm .alarm { (incident_count) }
+                                }
                             }
                         }
                     }

@@ -1,4 +1,4 @@
-//! The dashboard's list of stacks, and the page of one stack with its tabs for the summary, revisions, backups and logs.
+//! The dashboard's list of stacks, and the page of one stack with its summary, revisions, backups and logs.
 //!
 //! [`crate::pages`] calls this module each time a tab of the browser is rendered. The functions here only read: they
 //! use the overview in the [`View`], and request anything else through [`View::load`].
