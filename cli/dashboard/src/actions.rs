@@ -95,6 +95,7 @@ impl ActionKind {
             RepairKind::RollBackStack => Self::RollBackStack,
             RepairKind::RestoreStack => Self::RestoreStack,
             RepairKind::ActivateNode => Self::Activate,
+            RepairKind::DrainNode => Self::Drain,
             RepairKind::BackUpVolume => Self::BackUp,
             RepairKind::VerifyVolume => Self::Verify,
             RepairKind::RestoreVolume => Self::Restore,

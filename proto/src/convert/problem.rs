@@ -1,5 +1,6 @@
 //! Problems. Each field of a cause travels in the wire field of the same name.
 
+mod facts;
 mod standby;
 
 use muster_types::{
@@ -94,7 +95,7 @@ causes! {
     NodeDown {}
     NodeUnknown {}
     NodeCloned { nodes }
-    NodeUnreachable { nodes, detail }
+    NodeUnreachable { nodes, detail, is_outbound, is_udp }
     MemoryLow { detail }
     HostLossRisk { nodes, detail }
     DiskLow { detail, users }
@@ -195,6 +196,7 @@ impl From<&Problem> for v1::Problem {
                 LastBackup::At(time) | LastBackup::DumpWithoutCommand(time) => Some(time.millis()),
             },
             lacks_restore_command: matches!(domain.backup, LastBackup::DumpWithoutCommand(_)),
+            facts: Some((&domain.facts).into()),
             ..cause_to_wire(&domain.cause)
         }
     }
@@ -222,6 +224,7 @@ impl TryFrom<v1::Problem> for Problem {
                 }
                 Some(time) => LastBackup::At(field::timestamp("backup_at", time)?),
             },
+            facts: wire.facts.clone().unwrap_or_default().into(),
             cause: cause_from_wire(wire)?,
         })
     }

@@ -3,16 +3,17 @@
 //! The leader computes them (`muster_core::cluster::problems`), and clients display them. They are never
 //! stored. Work in progress, such as a rollout, is not a problem.
 
-mod data;
 mod display;
+mod facts;
 mod incident;
 mod kind;
-mod protection;
 mod site;
 mod standby;
+mod steps;
 mod text;
 
 pub use self::{
+    facts::{StepFacts, UnmetSetting},
     incident::Incident,
     site::SiteState,
     standby::{StandbyGap, StandbyObstacle},
@@ -34,6 +35,7 @@ pub struct Problem {
     /// The sites that still respond, and suffer from it: their responses are errors, or they depend on the subject.
     pub impaired: Vec<String>,
     pub backup: LastBackup,
+    pub facts: StepFacts,
 }
 
 /// What a restore of the subject would load.
@@ -103,6 +105,10 @@ pub enum ProblemCause {
     NodeUnreachable {
         nodes: Vec<String>,
         detail: String,
+        /// The other way round: it cannot connect to them, and they reach each other.
+        is_outbound: bool,
+        /// The path is that of the unencrypted networks.
+        is_udp: bool,
     },
     /// The cluster has to survive the loss of each of these nodes. `detail` is the worst effect.
     HostLossRisk {
@@ -458,6 +464,7 @@ impl Problem {
             offline: Vec::new(),
             impaired: Vec::new(),
             backup: LastBackup::Unknown,
+            facts: StepFacts::default(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! them to the user unchanged. No other code guesses the reason.
 
 mod volume;
+pub mod volume_steps;
 
 pub use self::volume::VolumeObstacle;
 use std::{fmt, time::Duration};

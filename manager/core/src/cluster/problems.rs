@@ -9,9 +9,11 @@ mod causes;
 mod log_sink;
 mod nodes;
 mod observed;
+mod paths;
 mod routes;
 mod services;
 pub(crate) mod standbys;
+mod step_facts;
 mod writers;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -93,6 +95,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let down: Down = state.nodes().filter(is_down).map(|node| node.id).collect();
     let mut problems = nodes::problems(state, facts, &down);
     problems.extend(observed::problems(state, facts));
+    problems.extend(paths::problems(state, facts));
     problems.extend(log_sink::problems(state, facts));
     problems.extend(services::problems(state, facts, &down));
     problems.retain(|problem| !is_part_of_deployment(state, problem));
@@ -123,6 +126,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         )
     }));
     causes::relate(state, facts, &down, &mut problems);
+    step_facts::add(state, facts, &mut problems);
     problems.sort_by(|one, other| one.subject.cmp(&other.subject));
     problems
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Problem, ProblemCause as Cause};
-use crate::show;
+use crate::{next_step::NextStep, show};
 
 /// A headline has to fit a phone's notification.
 const OFFLINE_SHOWN_MAX: usize = 3;
@@ -77,9 +77,8 @@ impl<'a> Incident<'a> {
     }
 
     /// Returns each problem with its reason, and with its next step unless only the root's can help.
-    pub fn entries(&self) -> impl Iterator<Item = (&'a Problem, String, Option<String>)> {
+    pub fn entries(&self) -> impl Iterator<Item = (&'a Problem, String, Option<NextStep>)> {
         self.problems().enumerate().map(|(at, problem)| {
-            let (reason, next_step) = problem.reason_and_next_step();
             let only_waits = matches!(
                 problem.cause,
                 Cause::TasksUnplaced { .. }
@@ -89,8 +88,8 @@ impl<'a> Incident<'a> {
             );
             (
                 problem,
-                reason,
-                (at == 0 || !only_waits).then_some(next_step),
+                problem.reason(),
+                (at == 0 || !only_waits).then(|| problem.next_step()),
             )
         })
     }

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use crate::{show, standby::StandbyFailure};
+use super::steps::daemon_log;
+use crate::{
+    next_step::{NextStep, RepairKind, Step, muster},
+    show,
+    standby::StandbyFailure,
+};
 
 /// The facts of a problem with the standby of the volumes that a stack has on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,89 +61,111 @@ pub enum StandbyObstacle {
 }
 
 impl StandbyGap {
-    /// Returns the obstacle in words, and the next step.
+    /// Returns the obstacle in words, and the sentence of the next step.
     #[must_use]
     pub fn describe(&self) -> (String, String) {
+        (self.reason(), self.next_step(None).to_string())
+    }
+
+    fn reason(&self) -> String {
         let Self { primary, node, .. } = self;
         match &self.obstacle {
-            StandbyObstacle::NotUpgraded => (
-                "some nodes still run the previous release".to_owned(),
-                "upgrade them".to_owned(),
-            ),
-            StandbyObstacle::SingleNode => (
-                "the cluster has no second node".to_owned(),
-                "join a host with the command that `muster join-token worker` prints".to_owned(),
-            ),
-            StandbyObstacle::NoNode(reasons) => (
-                format!("no other node can run its tasks: {reasons}"),
-                "make room, change the constraints, or add a node with `muster join-token worker`"
-                    .to_owned(),
-            ),
-            StandbyObstacle::Unusable(sentence) => match sentence.rsplit_once("; ") {
-                Some((reason, next_step)) => (reason.to_owned(), next_step.to_owned()),
-                None => (sentence.clone(), "change that first".to_owned()),
-            },
-            StandbyObstacle::NodeDown => (
-                format!("node {node} is down"),
-                "start that host and its daemon".to_owned(),
-            ),
-            StandbyObstacle::Rounds(failure) => failure.describe(primary, node),
-            StandbyObstacle::Slow => (
-                "the changes are not copied fast enough".to_owned(),
-                format!(
-                    "check the disks of nodes {primary} and {node} and the link between them, or raise max_loss"
-                ),
-            ),
-            StandbyObstacle::NoCopy => (
-                format!("node {node} has no complete copy"),
-                format!("bring back node {primary}"),
-            ),
-            StandbyObstacle::NoConsent => (
-                "it has no max_loss that allows a failover".to_owned(),
-                self.promotion_without_fence(),
-            ),
-            StandbyObstacle::NoFence => (
-                format!("nothing is known to stop the tasks on node {primary}"),
-                self.promotion_without_fence(),
-            ),
-            StandbyObstacle::KeepsVolumes => (
-                format!("node {primary} is drained with --keep-volumes"),
-                self.promotion(),
-            ),
-            StandbyObstacle::AgeUnknown => (
+            StandbyObstacle::NotUpgraded => "some nodes still run the previous release".to_owned(),
+            StandbyObstacle::SingleNode => "the cluster has no second node".to_owned(),
+            StandbyObstacle::NoNode(reasons) => {
+                format!("no other node can run its tasks: {reasons}")
+            }
+            StandbyObstacle::Unusable(sentence) => halves(sentence).0.to_owned(),
+            StandbyObstacle::NodeDown => format!("node {node} is down"),
+            StandbyObstacle::Rounds(failure) => failure.describe(primary, node).0,
+            StandbyObstacle::Slow => "the changes are not copied fast enough".to_owned(),
+            StandbyObstacle::NoCopy => format!("node {node} has no complete copy"),
+            StandbyObstacle::NoConsent => "it has no max_loss that allows a failover".to_owned(),
+            StandbyObstacle::NoFence => {
+                format!("nothing is known to stop the tasks on node {primary}")
+            }
+            StandbyObstacle::KeepsVolumes => {
+                format!("node {primary} is drained with --keep-volumes")
+            }
+            StandbyObstacle::AgeUnknown => {
                 format!(
                     "node {node} has rebooted since the last round, so the age of the copy rests on its clock"
-                ),
-                self.promotion(),
-            ),
-            StandbyObstacle::TooOld(loss) => (
-                format!(
-                    "a failover could lose the writes of {}, which is more than max_loss",
-                    whole_seconds(*loss)
-                ),
-                self.promotion(),
-            ),
-            StandbyObstacle::StillServing => (
-                format!("node {primary} still reaches node {node}, and so keeps serving"),
-                format!("repair the network between node {primary} and the managers"),
-            ),
-            StandbyObstacle::LacksVolume(name) => {
-                (format!("the copy lacks volume {name}"), self.promotion())
+                )
             }
-            StandbyObstacle::Waiting(remaining) => (
+            StandbyObstacle::TooOld(loss) => format!(
+                "a failover could lose the writes of {}, which is more than max_loss",
+                whole_seconds(*loss)
+            ),
+            StandbyObstacle::StillServing => {
+                format!("node {primary} still reaches node {node}, and so keeps serving")
+            }
+            StandbyObstacle::LacksVolume(name) => format!("the copy lacks volume {name}"),
+            StandbyObstacle::Waiting(remaining) => {
                 format!(
                     "node {primary} has {} left to return",
                     whole_seconds(*remaining)
-                ),
-                format!(
-                    "wait, or if that host is off, continue at once with `muster volume promote --host-is-off {}`",
-                    show::shell_word(&self.volume)
-                ),
-            ),
-            StandbyObstacle::Promoting => (
-                "the promotion has begun".to_owned(),
-                "repeat `muster status` in a moment".to_owned(),
-            ),
+                )
+            }
+            StandbyObstacle::Promoting => "the promotion has begun".to_owned(),
+        }
+    }
+
+    /// Returns the next step. With the name of the `stack`, a setting is named by its key in the Compose file.
+    #[must_use]
+    pub fn next_step(&self, stack: Option<&str>) -> NextStep {
+        let Self {
+            primary,
+            node,
+            volume,
+            ..
+        } = self;
+        let return_of_primary = Step::outside(format!("bring back node {primary}"));
+        match &self.obstacle {
+            StandbyObstacle::NotUpgraded => Step::outside("upgrade them").into(),
+            StandbyObstacle::SingleNode => joining(),
+            StandbyObstacle::NoNode(_) => {
+                Step::outside("make room or change the constraints").or(joining())
+            }
+            StandbyObstacle::Unusable(sentence) => Step::outside(halves(sentence).1).into(),
+            StandbyObstacle::NodeDown => Step::outside("start that host and its daemon").into(),
+            StandbyObstacle::Rounds(StandbyFailure::PauseTooLong) => {
+                raising("max_pause", stack).or(Step::outside("let the database replicate itself"))
+            }
+            StandbyObstacle::Rounds(StandbyFailure::Other(_)) => {
+                Step::read("read", daemon_log(primary)).or(Step::read("read", daemon_log(node)))
+            }
+            StandbyObstacle::Rounds(failure) => {
+                Step::outside(failure.describe(primary, node).1).into()
+            }
+            StandbyObstacle::Slow => Step::outside(format!(
+                "check the disks of nodes {primary} and {node} and the link between them"
+            ))
+            .or(raising("max_loss", stack)),
+            StandbyObstacle::NoCopy => return_of_primary.into(),
+            StandbyObstacle::NoConsent | StandbyObstacle::NoFence => {
+                return_of_primary.or(Step::run(
+                    "make sure that its host is off and accept the loss with",
+                    RepairKind::PromoteVolumeOfHostOff.of(volume),
+                ))
+            }
+            StandbyObstacle::KeepsVolumes
+            | StandbyObstacle::AgeUnknown
+            | StandbyObstacle::TooOld(_)
+            | StandbyObstacle::LacksVolume(_) => return_of_primary.or(Step::run(
+                "accept the loss with",
+                RepairKind::PromoteVolume.of(volume),
+            )),
+            StandbyObstacle::StillServing => Step::outside(format!(
+                "repair the network between node {primary} and the managers"
+            ))
+            .into(),
+            StandbyObstacle::Waiting(_) => Step::wait("wait").or(Step::run(
+                "if that host is off, continue at once with",
+                RepairKind::PromoteVolumeOfHostOff.of(volume),
+            )),
+            StandbyObstacle::Promoting => Step::read("repeat", muster("status"))
+                .note("in a moment")
+                .into(),
         }
     }
 
@@ -155,71 +182,60 @@ impl StandbyGap {
         }
     }
 
-    fn promotion(&self) -> String {
+    pub(super) fn as_missing(&self) -> String {
         format!(
-            "bring back node {}, or accept the loss with `muster volume promote {}`",
+            "its volumes on node {} have no standby copy, because {}",
             self.primary,
-            show::shell_word(&self.volume)
+            self.reason()
         )
     }
 
-    fn promotion_without_fence(&self) -> String {
-        format!(
-            "bring back node {}, or make sure that its host is off and accept the loss with \
-             `muster volume promote --host-is-off {}`",
-            self.primary,
-            show::shell_word(&self.volume)
-        )
-    }
-
-    pub(super) fn as_missing(&self) -> (String, String) {
-        let (reason, next_step) = self.describe();
-        (
-            format!(
-                "its volumes on node {} have no standby copy, because {reason}",
-                self.primary
-            ),
-            next_step,
-        )
-    }
-
-    pub(super) fn as_behind(&self) -> (String, String) {
-        let (reason, next_step) = self.describe();
+    pub(super) fn as_behind(&self) -> String {
         let limit = if self.age > Some(self.age_max) {
             format!(" (at most {} is allowed)", show::duration(self.age_max))
         } else {
             String::new()
         };
-        (
-            format!("{}{limit}: {reason}", self.describe_copy()),
-            next_step,
-        )
+        format!("{}{limit}: {}", self.describe_copy(), self.reason())
     }
 
-    pub(super) fn as_blocked(&self) -> (String, String) {
-        let (reason, next_step) = self.describe();
+    pub(super) fn as_blocked(&self) -> String {
         let copy = match self.age {
             Some(_) => format!("{}, but ", self.describe_copy()),
             None => String::new(),
         };
-        (
-            format!(
-                "{copy}it does not fail over from node {}: {reason}",
-                self.primary
-            ),
-            next_step,
+        format!(
+            "{copy}it does not fail over from node {}: {}",
+            self.primary,
+            self.reason()
         )
     }
 
-    pub(super) fn as_pending(&self) -> (String, String) {
-        let (reason, next_step) = self.describe();
-        (
-            format!(
-                "{}, and it is about to continue there: {reason}",
-                self.describe_copy()
-            ),
-            next_step,
+    pub(super) fn as_pending(&self) -> String {
+        format!(
+            "{}, and it is about to continue there: {}",
+            self.describe_copy(),
+            self.reason()
         )
+    }
+}
+
+/// Splits the sentence of a rule into its reason and its next step.
+fn halves(sentence: &str) -> (&str, &str) {
+    sentence
+        .rsplit_once("; ")
+        .unwrap_or((sentence, "change that first"))
+}
+
+fn joining() -> NextStep {
+    Step::read("get a command from", muster("join-token worker"))
+        .then(Step::outside("join a host with it"))
+}
+
+fn raising(setting: &str, stack: Option<&str>) -> Step {
+    match stack {
+        Some(stack) => Step::edit("raise", stack, format!("x-muster.standby.{setting}")),
+        None => Step::outside(format!("raise {setting}")),
     }
 }
 

@@ -7,8 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::FilterFailure;
-use crate::problem::LastBackup;
+use super::{FilterFailure, volume_steps};
+use crate::{next_step::NextStep, problem::LastBackup};
 
 /// The reason why no task can use a volume. Nodes are given by the names that users know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,24 +58,6 @@ pub enum VolumeObstacle {
 }
 
 impl VolumeObstacle {
-    /// Returns the next steps for a volume that was superseded on `node`. `restore` is the advice about backups.
-    pub(crate) fn after_supersession(name: &str, node: &str, restore: &str) -> String {
-        format!(
-            "start or join the host that `muster volume inspect --pretty {name}` names, adopt the \
-             newer copy if that host is up, {restore}or give up the \
-             newer data with `muster volume adopt {name} --node {node}`"
-        )
-    }
-
-    /// Returns the next steps for a volume that waits for unreported nodes. `restore` is the advice about backups.
-    pub(crate) fn while_unreported(name: &str, restore: &str) -> String {
-        format!(
-            "start those hosts, or give up their data: remove lost ones with `muster node rm --force NODE`, \
-             {restore}keep the present copy with \
-             `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
-        )
-    }
-
     /// Returns what is wrong with the volume `name`, and the next step.
     #[must_use]
     pub fn describe(&self, name: &str) -> String {
@@ -87,34 +69,18 @@ impl VolumeObstacle {
     }
 
     /// Returns the next step if the obstacle is a problem of the volume itself.
-    fn repair(&self, name: &str) -> Option<String> {
-        let reset = format_args!("start empty with `muster volume reset {name}`");
-        let import = format_args!("load a copy with `muster volume import {name}`");
-        let restore = LastBackup::Unknown.advice(name, None);
+    fn repair(&self, name: &str) -> Option<NextStep> {
+        let restore = LastBackup::Unknown.restore_step(name, None);
         Some(match self {
             Self::Node {
                 rejection: FilterFailure::NodeDown,
                 ..
-            } => {
-                format!(
-                    "start that host, {restore}or give up the data with `muster volume reset {name}`"
-                )
-            }
-            Self::NodeRemoved { .. } => {
-                format!("join that host again, {restore}{import}, or {reset}")
-            }
-            Self::Missing { .. } if crate::host_storage::is_path(name) => {
-                format!("put it back or mount its disk, {restore}or {reset}")
-            }
-            Self::Missing { .. } => {
-                format!("{import}, choose one with `muster volume adopt {name}`, or {reset}")
-            }
-            Self::Superseded { node } => Self::after_supersession(name, node, &restore),
-            Self::Unreported { .. } => Self::while_unreported(name, &restore),
-            Self::Copies { .. } => format!(
-                "compare them with `muster volume inspect --pretty {name}`, and choose one with \
-                 `muster volume adopt {name} --node NODE`"
-            ),
+            } => volume_steps::on_down_node(name, restore),
+            Self::NodeRemoved { .. } => volume_steps::on_removed_node(name, restore),
+            Self::Missing { .. } => volume_steps::missing(name, restore),
+            Self::Superseded { node } => volume_steps::superseded(name, node, restore),
+            Self::Unreported { nodes } => volume_steps::unreported(name, nodes, restore),
+            Self::Copies { .. } => volume_steps::conflict(name),
             Self::Node { .. }
             | Self::Split { .. }
             | Self::Writer { .. }
@@ -129,7 +95,7 @@ impl VolumeObstacle {
     pub fn fault(&self, name: &str) -> String {
         match self {
             Self::Node { node, rejection } => {
-                let next = NextStep { node, rejection };
+                let next = AfterRejection { node, rejection };
                 format!(
                     "volume {name} is on node {node}, which {}{next}",
                     rejection.describe_for(1)
@@ -180,12 +146,12 @@ impl VolumeObstacle {
 }
 
 /// The next step for a volume whose node rejects the task.
-struct NextStep<'a> {
+struct AfterRejection<'a> {
     node: &'a str,
     rejection: &'a FilterFailure,
 }
 
-impl fmt::Display for NextStep<'_> {
+impl fmt::Display for AfterRejection<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, rejection } = self;
         let moving = "move the data with `muster volume move VOLUME`";

@@ -1,11 +1,11 @@
-//! Problems that nodes have measured: memory, disks, firewalls, and the paths between them.
+//! Problems that nodes have measured: memory, disks and firewalls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     id::NodeId,
     node::{Node, NodeState},
-    observation::{DiskUser, FullDisk, MemoryShortage, TrafficPath},
+    observation::{DiskUser, FullDisk, MemoryShortage},
     problem::{Problem, ProblemCause, SubjectKind},
     show,
     stack::owner,
@@ -38,7 +38,6 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let mut causes: Vec<_> = unknown
         .map(|node| (node, ProblemCause::NodeUnknown))
         .collect();
-    let mut unreachable = BTreeMap::<(NodeId, TrafficPath), Vec<String>>::new();
     for node in state.nodes().filter(is_up) {
         let observed = liveness.observation(node.id);
         let shortage = observed.and_then(|observed| observed.memory_shortage);
@@ -49,25 +48,6 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
             .flat_map(|observed| &observed.full_disks)
             .map(disk);
         causes.extend(of_disks.chain(of_memory).map(|cause| (node.id, cause)));
-        for (peer, path) in observed.iter().flat_map(|observed| &observed.unreachable) {
-            unreachable
-                .entry((*peer, *path))
-                .or_default()
-                .push(facts.node_name(node.id));
-        }
-    }
-    for ((id, path), nodes) in unreachable {
-        let Some(node) = state.node(id).filter(is_up) else {
-            continue;
-        };
-        let detail = match path {
-            TrafficPath::NodePort => format!("at {}", node.address),
-            TrafficPath::EncryptedNetworks => "in encrypted networks".to_owned(),
-            TrafficPath::PlainNetworks => {
-                "in unencrypted networks, which use VXLAN over UDP".to_owned()
-            }
-        };
-        causes.push((id, ProblemCause::NodeUnreachable { nodes, detail }));
     }
     let problem = |(node, cause)| Problem::new(SubjectKind::Node, facts.node_name(node), cause);
     let mut problems: Vec<Problem> = causes.into_iter().map(problem).collect();
