@@ -1,4 +1,5 @@
-//! Decisions about routes: which ones exist, which certificates they need, and what their requests say about canaries.
+//! Decisions about routes: which ones exist, which certificates they need, and what their requests say about canaries
+//! and about the service.
 //!
 //! Invariant: a host and path belong to one spec, and no service publishes a port of the routes while there is a route.
 
@@ -7,6 +8,7 @@ pub mod certificates;
 pub mod dns;
 pub mod review;
 mod traefik;
+pub mod traffic;
 pub(crate) mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};

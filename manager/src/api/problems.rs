@@ -88,6 +88,12 @@ impl Handle {
         Ok(self.problems_with(state, of_losses))
     }
 
+    /// Returns the problems without the risks of a host's loss, whose check can take long.
+    #[must_use]
+    pub fn present_problems(&self, state: &State) -> Vec<Problem> {
+        self.problems_with(state, Vec::new())
+    }
+
     fn problems_with(&self, state: &State, of_losses: Vec<Problem>) -> Vec<Problem> {
         let names = NodeNames::new(state);
         let node_names = state
@@ -101,6 +107,8 @@ impl Handle {
             closed_ports: &self.closed_ports(),
             node_names: &node_names,
             dead_ports: &self.sessions.dead_ports(),
+            listeners: &self.sessions.listeners(),
+            route_traffic: &self.sessions.route_errors(),
             probers: &self.sessions.nodes(),
             foreign_writers: &self.sessions.foreign_writers(),
             failed_pins: &self.sessions.failed_pins(),

@@ -394,6 +394,7 @@ impl Session {
             Some(agent_message::Message::Routes(report)) => {
                 self.seated.set_route_report(
                     serde_json::from_slice(&report).map_err(|error| status::malformed(&error))?,
+                    self.clock.now(),
                 );
                 Ok(())
             }
@@ -481,7 +482,13 @@ impl Session {
             .read(|state| {
                 let orders = assign::orders(state, node)?;
                 let ingress = self.views.ingress(state, &down, &shutting_down);
-                let view = View::of(state, node, &down, &shutting_down, ingress);
+                let mut view = View::of(state, node, &down, &shutting_down, ingress);
+                for (task, assignment) in &mut view.assignments {
+                    let awaited = assign::awaited_ports::of(state, *task, |predecessor| {
+                        self.seated.open_ports_of(predecessor)
+                    });
+                    assignment.awaited_ports = awaited.unwrap_or_default();
+                }
                 self.debounce.hold_for(views::interval(state));
                 let routes = self.route_tables.of(state);
                 Some((view, orders, LeaseTiming::of(state), routes))

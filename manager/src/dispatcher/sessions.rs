@@ -3,15 +3,16 @@
 
 use super::volume_requests::{self, Inbox, NodeVolumes};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use muster_core::volumes::image_volumes::FailedPin;
+use muster_core::{routing::traffic::RouteTraffic, volumes::image_volumes::FailedPin};
 use muster_types::{
     endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
-    route::report::DeadPort, route::report::RouteReport, volume::ForeignWriter,
+    route::report::DeadPort, route::report::RouteReport, route::report::TaskListeners, task::Task,
+    time::Timestamp, volume::ForeignWriter,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -37,6 +38,7 @@ pub(crate) struct Sessions(Arc<Mutex<SessionTable>>);
 struct SessionTable {
     seats: BTreeMap<NodeId, SessionEntry>,
     closed_ports: watch::Sender<ClosedPorts>,
+    route_traffic: RouteTraffic,
     /// Last number given to a seat or a log stream.
     numbers_given: u64,
 }
@@ -53,6 +55,7 @@ struct SessionEntry {
     volumes: Arc<NodeVolumes>,
     /// Empty until the node has reported.
     routes: Arc<RouteReport>,
+    has_reported_routes: bool,
 }
 
 /// A session's place in the table, which is given back when this value is dropped.
@@ -83,6 +86,7 @@ impl Sessions {
             log_requests: sender,
             networking: None,
             routes: Arc::default(),
+            has_reported_routes: false,
             volumes,
         };
         if let Some(older) = table.seats.insert(node, seat) {
@@ -180,7 +184,19 @@ impl Sessions {
             .collect()
     }
 
-    pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(TaskId, DeadPort)> {
+    /// Returns the recent responses of the routes that have had errors.
+    pub(crate) fn route_errors(&self) -> RouteTraffic {
+        self.table().route_traffic.with_errors()
+    }
+
+    pub(crate) fn listeners(&self) -> BTreeMap<TaskId, TaskListeners> {
+        let reports = self.route_reports().into_values();
+        reports
+            .flat_map(|report| report.listeners.clone())
+            .collect()
+    }
+
+    pub(crate) fn dead_ports(&self) -> BTreeSet<(TaskId, DeadPort)> {
         let reports = self.route_reports().into_values();
         reports
             .flat_map(|report| report.dead_ports.clone())
@@ -247,8 +263,35 @@ impl SessionGuard {
         self.edit(|seat| seat.networking = Some(networking));
     }
 
-    pub(super) fn set_route_report(&self, report: RouteReport) {
-        self.edit(|seat| seat.routes = Arc::new(report));
+    /// Ignored once the node has a newer session.
+    pub(super) fn set_route_report(&self, report: RouteReport, now: Timestamp) {
+        let mut guard = self.sessions.table();
+        let table = &mut *guard;
+        let Some(seat) = table
+            .seats
+            .get_mut(&self.node)
+            .filter(|seat| seat.number == self.number)
+        else {
+            return;
+        };
+        // The first report of a session has the responses of an unknown time.
+        if seat.has_reported_routes {
+            table
+                .route_traffic
+                .record(&seat.routes.routes, &report.routes, now);
+        }
+        seat.has_reported_routes = true;
+        seat.routes = Arc::new(report);
+    }
+
+    /// Returns the published ports at which a task of any node listens, or did until a short time ago.
+    pub(super) fn open_ports_of(&self, task: &Task) -> BTreeSet<u16> {
+        let table = self.sessions.table();
+        let seat = task.node_id.and_then(|node| table.seats.get(&node));
+        let listeners = seat.and_then(|seat| seat.routes.listeners.get(&task.id));
+        listeners
+            .map(|listeners| listeners.open.clone())
+            .unwrap_or_default()
     }
 
     /// Ignored once the node has a newer session.

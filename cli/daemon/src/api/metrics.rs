@@ -8,6 +8,7 @@ mod cluster;
 mod exposition;
 mod listener;
 mod node;
+mod problems;
 mod raft;
 mod routes;
 mod services;
@@ -109,6 +110,7 @@ impl Exporter {
                     now: crate::clock::now(),
                 };
                 standbys::write(&mut out, view);
+                problems::write(&mut out, &manager.present_problems(&state));
                 backups::write(&mut out, &state, crate::clock::now());
                 routes::write_certificates(
                     &mut out,

@@ -6,6 +6,7 @@
 
 mod backups;
 mod causes;
+mod clients;
 mod log_sink;
 mod nodes;
 mod observed;
@@ -24,7 +25,7 @@ use muster_types::{
     id::{NodeId, TaskId},
     node::{Availability, Node, NodeState},
     problem::{LastBackup, Problem, ProblemCause, SubjectKind},
-    route::report::DeadPort,
+    route::report::{DeadPort, TaskListeners},
     service::STACK_LABEL,
     stack::{RevisionStatus, Stack},
     task::Task,
@@ -35,6 +36,7 @@ use muster_types::{
 
 use crate::{
     cluster::liveness::{ClusterView, Liveness},
+    routing::traffic::RouteTraffic,
     services::progress::Down,
     state::{BackupSubject, State},
     volumes::{
@@ -62,6 +64,8 @@ pub struct LeaderFacts<'a> {
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
     pub dead_ports: &'a std::collections::BTreeSet<(TaskId, DeadPort)>,
+    pub listeners: &'a BTreeMap<TaskId, TaskListeners>,
+    pub route_traffic: &'a RouteTraffic,
     /// The nodes with a session whose version probes and measures.
     pub probers: &'a [NodeId],
     /// By the node and the volume that they write to.
@@ -117,6 +121,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(state.services().filter_map(crate::services::runs::problem));
     problems.extend(crate::cluster::notifications::problems(state));
     problems.extend(routes::problems(state, facts));
+    problems.extend(clients::problems(state, facts, &down));
     problems.extend(of_tokens(state, facts.now));
     problems.extend(state.keys().stage().map(|_| {
         Problem::new(

@@ -4,34 +4,39 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_types::stack::ReleaseService;
-
 use crate::state::State;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Dependencies<'a> {
+    /// The `depends_on` of each service.
+    names: BTreeMap<&'a str, Vec<&'a str>>,
     /// The services that name each service in their `depends_on`.
     named_by: BTreeMap<&'a str, Vec<&'a str>>,
-    released: BTreeMap<&'a str, &'a ReleaseService>,
+    jobs: BTreeSet<&'a str>,
 }
 
 impl<'a> Dependencies<'a> {
     #[must_use]
     pub fn of(state: &'a State) -> Self {
-        let mut named_by: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        let mut released = BTreeMap::new();
+        let mut all = Self::default();
         for revision in state.stacks().filter_map(|stack| stack.last_deployed()) {
             for (name, service) in &revision.release.services {
-                released.insert(name.as_str(), &**service);
+                if service.spec.mode.is_job() {
+                    all.jobs.insert(name.as_str());
+                }
                 for needed in &service.depends_on {
-                    named_by
+                    all.names
+                        .entry(name.as_str())
+                        .or_default()
+                        .push(needed.as_str());
+                    all.named_by
                         .entry(needed.as_str())
                         .or_default()
                         .push(name.as_str());
                 }
             }
         }
-        Self { named_by, released }
+        all
     }
 
     /// Returns the services that need this one, directly or through others.
@@ -40,20 +45,28 @@ impl<'a> Dependencies<'a> {
     /// not in the result.
     #[must_use]
     pub fn dependents(&self, service: &str) -> BTreeSet<&'a str> {
-        let mut dependents = BTreeSet::new();
-        let mut unvisited = self.named_by.get(service).cloned().unwrap_or_default();
-        while let Some(name) = unvisited.pop() {
-            if name != service && dependents.insert(name) {
-                unvisited.extend(self.named_by.get(name).into_iter().flatten().copied());
-            }
-        }
-        dependents.retain(|name| !self.is_job(name));
-        dependents
+        self.reachable(&self.named_by, service)
     }
 
-    fn is_job(&self, name: &str) -> bool {
-        self.released
-            .get(name)
-            .is_some_and(|service| service.spec.mode.is_job())
+    /// Returns the services that this one needs, directly or through others. Jobs are not in the result.
+    #[must_use]
+    pub fn needs(&self, service: &str) -> BTreeSet<&'a str> {
+        self.reachable(&self.names, service)
+    }
+
+    fn reachable(
+        &self,
+        edges: &BTreeMap<&'a str, Vec<&'a str>>,
+        service: &str,
+    ) -> BTreeSet<&'a str> {
+        let mut reached = BTreeSet::new();
+        let mut unvisited = edges.get(service).cloned().unwrap_or_default();
+        while let Some(name) = unvisited.pop() {
+            if name != service && reached.insert(name) {
+                unvisited.extend(edges.get(name).into_iter().flatten().copied());
+            }
+        }
+        reached.retain(|name| !self.jobs.contains(name));
+        reached
     }
 }

@@ -82,6 +82,8 @@ impl TestCluster {
         let facts = LeaderFacts {
             volume_sizes: &BTreeMap::new(),
             routes: &Default::default(),
+            listeners: &BTreeMap::new(),
+            route_traffic: &Default::default(),
             dead_ports: &Default::default(),
             probers: &self.probers,
             foreign_writers: &self.foreign_writers,

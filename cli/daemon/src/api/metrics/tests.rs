@@ -19,6 +19,7 @@ use muster_types::{
     id::{ClusterId, NodeId, ServiceId, StandbyId, TaskId, VolumeId},
     mount::{Mount, MountSource, VolumeOptions},
     node::NodeSpec,
+    problem::{Problem, ProblemCause, SubjectKind},
     restart::RestartRecord,
     service::{Mode, STACK_LABEL, ServiceSpec},
     standby::{CopyReport, Standby, StandbyReport, label},
@@ -215,6 +216,17 @@ fn everything() -> Exposition {
         now: state.stamped(),
     };
     super::standbys::write(&mut out, view);
+    let cause = ProblemCause::RouteFailing {
+        route: "shop.test".to_owned(),
+        errors: 60,
+        requests: 60,
+        is_after_update: true,
+    };
+    let failing = Problem {
+        impaired: vec!["shop.test".to_owned()],
+        ..Problem::new(SubjectKind::Service, "web-1", cause)
+    };
+    super::problems::write(&mut out, &[failing]);
     super::routes::write_certificates(&mut out, &state, &Default::default(), state.stamped());
     out
 }

@@ -1,8 +1,9 @@
-//! Finds out which problem follows from which, and what each one takes offline.
+//! Finds out which problem follows from which, and which sites suffer from each.
 //!
 //! A link needs evidence in the rows. Problems that only coincide stay apart, because a wrong link hides a fault.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -17,7 +18,9 @@ use muster_types::{
 
 use super::{LeaderFacts, ManagerHealth};
 use crate::{
+    routing,
     services::progress::{Down, FAILURES_MAX, task::is_serving},
+    stacks::dependencies::Dependencies,
     state::State,
 };
 
@@ -35,7 +38,7 @@ pub(super) fn relate(
     state: &State,
     facts: &LeaderFacts<'_>,
     down: &Down,
-    problems: &mut [Problem],
+    problems: &mut Vec<Problem>,
 ) {
     let roots = problems
         .iter()
@@ -61,10 +64,62 @@ pub(super) fn relate(
         .iter()
         .map(|problem| root_of(problem).map(Problem::id))
         .collect();
+    let dependencies = LazyCell::new(|| Dependencies::of(state));
     for (problem, cause) in problems.iter_mut().zip(causes) {
         problem.caused_by = cause;
-        let offline = offline(state, facts, down, problem);
-        problem.offline.extend(offline.unwrap_or_default());
+        if let Cause::RouteClosed { route, .. } = &problem.cause {
+            problem.offline.push(route.clone());
+        } else if let Some(service) = offline_service(state, facts, down, problem) {
+            let own = sites_of(facts, service);
+            if own.is_empty() {
+                problem.offline.push(service.spec.name.clone());
+            }
+            problem.offline.extend(own);
+            let dependents = dependencies.dependents(&service.spec.name).into_iter();
+            let dependents = dependents.filter_map(|name| state.service_named(name));
+            problem
+                .impaired
+                .extend(dependents.flat_map(|dependent| sites_of(facts, dependent)));
+        }
+    }
+    relate_failing_routes(problems);
+}
+
+fn sites_of(facts: &LeaderFacts<'_>, service: &Service) -> BTreeSet<String> {
+    let routed = facts.routes.services.get(&service.id);
+    routing::sites(service, routed.map(|routed| &**routed))
+}
+
+/// The errors of a route that is offline are no news. Those of a route whose dependency is offline follow from that.
+fn relate_failing_routes(problems: &mut Vec<Problem>) {
+    let offline: BTreeSet<String> = problems
+        .iter()
+        .flat_map(|problem| problem.offline.clone())
+        .collect();
+    problems.retain(|problem| !matches!(&problem.cause, Cause::RouteFailing { route, .. } if offline.contains(route)));
+    let mut incidents = BTreeMap::new();
+    for problem in problems
+        .iter()
+        .filter(|problem| !problem.offline.is_empty())
+    {
+        for site in &problem.impaired {
+            incidents.insert(
+                site.clone(),
+                problem.caused_by.clone().unwrap_or_else(|| problem.id()),
+            );
+        }
+    }
+    for problem in problems {
+        if let Cause::RouteFailing {
+            route,
+            is_after_update,
+            ..
+        } = &mut problem.cause
+            && let Some(incident) = incidents.get(route.as_str())
+        {
+            *is_after_update = false;
+            problem.caused_by = Some(incident.clone());
+        }
     }
 }
 
@@ -200,16 +255,14 @@ impl<'a> CauseFinder<'a> {
     }
 }
 
-fn offline(
-    state: &State,
+/// Returns the subject of the problem, if that is a service which it leaves without a task for its clients.
+fn offline_service<'a>(
+    state: &'a State,
     facts: &LeaderFacts<'_>,
     down: &Down,
     problem: &Problem,
-) -> Option<Vec<String>> {
+) -> Option<&'a Service> {
     let Problem { subject, cause, .. } = problem;
-    if let Cause::RouteClosed { route, .. } = cause {
-        return Some(vec![route.clone()]);
-    }
     let is_server =
         |service: &&Service| subject.kind == SubjectKind::Service && service.run.is_none();
     let service = state.service_named(&subject.name).filter(is_server)?;
@@ -223,21 +276,5 @@ fn offline(
     let lacks_tasks = cause.is_of_tasks() || matches!(cause, Cause::NoEligibleNode { .. });
     let is_offline = matches!(cause, Cause::ServiceOffline { .. } | Cause::NoPrimary)
         || lacks_tasks && !state.tasks_of_service(service.id).any(serves);
-    let rules = facts
-        .routes
-        .services
-        .get(&service.id)
-        .into_iter()
-        .flat_map(|routed| &routed.rules);
-    let routes: BTreeSet<_> = rules
-        .filter(|rule| rule.port != 0)
-        .map(|rule| rule.name())
-        .collect();
-    is_offline.then(|| {
-        if routes.is_empty() {
-            vec![subject.name.clone()]
-        } else {
-            routes.into_iter().collect::<Vec<_>>()
-        }
-    })
+    is_offline.then_some(service)
 }

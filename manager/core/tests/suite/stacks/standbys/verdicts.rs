@@ -32,6 +32,8 @@ fn problems_with(cluster: &Cluster, missed_writes: &[(NodeId, String)]) -> Vec<P
         closed_ports: &BTreeMap::new(),
         routes: &Default::default(),
         dead_ports: &Default::default(),
+        listeners: &BTreeMap::new(),
+        route_traffic: &Default::default(),
         probers: &[],
         foreign_writers: &BTreeMap::new(),
         failed_pins: &BTreeMap::new(),
