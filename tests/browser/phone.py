@@ -130,7 +130,7 @@ def jobs_and_backups() -> None:
     muster("exec shop_web rm /data/lock")
     confirm("Restore", "tasks of shop_web")
     until(lambda: "lock" in muster("exec shop_web ls /data", check=False))
-    browser.see("in use", ".page .status")
+    browser.see("in-use", ".page .status")
     muster("exec shop_web rm /data/lock")
     browser.visit("/stacks/shop/backups")
     confirm("Restore stack", "replace volume shop_data")

@@ -73,7 +73,8 @@ fn sign_in_form() -> Markup {
         input autocomplete="username" value="token" hidden;
         label {
             "Token"
-            input #token type="password" autocomplete="current-password" placeholder="MSA-1-…" maxlength="500" required;
+            input #token type="password" autocomplete="current-password" placeholder="MSA-1-…"
+                maxlength="500" required;
         }
         label {
             "Stay signed in for"
