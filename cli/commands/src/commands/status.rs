@@ -75,7 +75,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             }
         }
         format @ (Format::TableOf(_) | Format::Json | Format::Template(_)) => {
-            List::new(COLUMNS, problems.iter().map(row).collect()).print(format, context.out)?;
+            let steps = problems.iter().map(|problem| problem.next_step().to_json());
+            List::new(COLUMNS, problems.iter().map(row).collect())
+                .with_structures("Steps", steps)
+                .print(format, context.out)?;
         }
     }
     if matches!(args.format, Format::Table) && checked.nodes > 0 {

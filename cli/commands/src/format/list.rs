@@ -167,6 +167,13 @@ impl List {
         self.with_values(name, "Number", numbers.map(Into::into))
     }
 
+    /// Adds a field whose values are arrays or objects, and that no column has.
+    #[must_use]
+    pub fn with_structures(mut self, name: &str, values: impl Iterator<Item = Value>) -> Self {
+        self.values.push((name.to_owned(), values.collect()));
+        self
+    }
+
     fn with_values(
         mut self,
         name: &str,

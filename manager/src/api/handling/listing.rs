@@ -21,6 +21,7 @@ use muster_types::{
     service::{Mode, Service},
     task::{Slot, Task},
     version::RaftId,
+    waiting::{WaitingOn, volume_steps},
 };
 use tonic::Status;
 
@@ -134,7 +135,28 @@ pub(in crate::api) fn task(state: &State, task: &Task, down: &Down) -> v1::Task 
     if muster_core::services::predicates::is_replaced(state, task, down) {
         shown.set_desired(v1::DesiredState::Shutdown);
     }
+    if let Some(reason) = awaited_promotion(state, task, down) {
+        shown.waiting = Some(reason);
+    }
     shown
+}
+
+/// Returns why a task waits if its volume is on a lost node and has a standby copy on a node that is up.
+fn awaited_promotion(state: &State, task: &Task, down: &Down) -> Option<String> {
+    let Some(WaitingOn::Volume { name, obstacle }) = &task.waiting else {
+        return None;
+    };
+    let standby = state.standbys().of_volume(name)?;
+    let is_lost = state.node(standby.primary).is_none() || down.contains(&standby.primary);
+    if !is_lost || down.contains(&standby.node) || standby.promotion.is_some() {
+        return None;
+    }
+    let node = muster_core::volumes::node_name(state, standby.node);
+    Some(format!(
+        "{}; {}",
+        obstacle.fault(name),
+        volume_steps::with_standby(name, &node)
+    ))
 }
 
 /// Returns tasks in order of id, including those of removed services.

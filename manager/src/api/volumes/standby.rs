@@ -8,7 +8,7 @@ use muster_core::{
     volumes::{node_name, operations::standbys},
 };
 use muster_proto::v1;
-use muster_types::{show::shell_word, standby::Standby};
+use muster_types::{standby::Standby, waiting::volume_steps};
 use tonic::Status;
 
 use super::{VolumesApi, check_exists, volume_name};
@@ -114,12 +114,10 @@ fn problem_with_copy(volume: &v1::Volume) -> Option<String> {
     let standby = volume.standby.as_ref()?;
     (standby.can_promote && !volume.problem.is_empty()).then(|| {
         format!(
-            "volume {} is on node {}, which is lost; bring that host back, or continue on the standby copy on node {} \
-             with `muster volume promote {}`",
+            "volume {} is on node {}, which is lost; {}",
             volume.name,
             volume.node_name,
-            standby.node_name,
-            shell_word(&volume.name)
+            volume_steps::with_standby(&volume.name, &standby.node_name)
         )
     })
 }
