@@ -12,7 +12,9 @@ use futures_util::future::join_all;
 use muster_core::{
     cluster::{
         host_loss,
-        host_loss::{HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome},
+        host_loss::{
+            HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome, SiteBackup, SiteLoss,
+        },
         liveness::ClusterView,
     },
     command::Command,
@@ -110,6 +112,11 @@ impl LossChecks {
                 .effects
                 .into_iter()
                 .map(|effect| on_the_wire(effect, now))
+                .collect(),
+            sites: loss
+                .sites
+                .into_iter()
+                .map(|site| site_on_the_wire(site, now))
                 .collect(),
         });
         Ok(v1::CheckClusterResponse {
@@ -274,9 +281,23 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn on_the_wire(effect: LossEffect, now: Timestamp) -> v1::LossEffect {
-    let (summary, next_step) = effect.describe(now);
-    let outcome = match effect.outcome {
+fn site_on_the_wire(site: SiteLoss, now: Timestamp) -> v1::SiteLoss {
+    v1::SiteLoss {
+        summary: site.describe(now),
+        outcome: outcome_on_the_wire(site.state.outcome()).into(),
+        backup_at: match site.backup {
+            Some(SiteBackup::At(at)) => Some(at.millis()),
+            Some(SiteBackup::Missing(_)) | None => None,
+        },
+        name: site.name,
+        stack: site.stack,
+        services: site.services.into_iter().collect(),
+        may_stop: site.may_stop,
+    }
+}
+
+fn outcome_on_the_wire(outcome: Outcome) -> loss_effect::Outcome {
+    match outcome {
         Outcome::Continues => loss_effect::Outcome::Continues,
         Outcome::Restarts => loss_effect::Outcome::Restarts,
         Outcome::Fewer => loss_effect::Outcome::Fewer,
@@ -285,7 +306,12 @@ fn on_the_wire(effect: LossEffect, now: Timestamp) -> v1::LossEffect {
         Outcome::Unknown => loss_effect::Outcome::Unknown,
         Outcome::Overloads => loss_effect::Outcome::Overloads,
         Outcome::Stops => loss_effect::Outcome::Stops,
-    };
+    }
+}
+
+fn on_the_wire(effect: LossEffect, now: Timestamp) -> v1::LossEffect {
+    let (summary, next_step) = effect.describe(now);
+    let outcome = outcome_on_the_wire(effect.outcome);
     let failover = if let Some(LossCause::Failover(forecast)) = &effect.cause {
         Some(v1::FailoverForecast {
             node: forecast.node.clone(),

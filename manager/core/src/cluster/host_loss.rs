@@ -4,9 +4,11 @@
 //! not know: the quorum, images and paths on the nodes, measured memory, backups and standby copies. What it cannot
 //! know is [`Outcome::Unknown`].
 
+mod advice;
 mod change;
 mod effect;
 mod services;
+mod sites;
 mod standbys;
 
 use std::{
@@ -25,11 +27,12 @@ use muster_types::{
     time::Timestamp,
 };
 
-use self::standbys::StandbyLoss;
 pub use self::{
     change::{LossError, admit, warnings},
     effect::{FailoverForecast, LossCause, LossEffect, LossSubject, Outcome},
+    sites::{SiteBackup, SiteLoss, SiteOutcome},
 };
+use self::{sites::Sites, standbys::StandbyLoss};
 use crate::{
     cluster::liveness::ClusterView,
     services::constraints::field,
@@ -52,7 +55,7 @@ pub struct LossQuery {
     pub unprobed: BTreeSet<NodeId>,
     /// Whether a node's engine has the image of a service, as far as it was queried.
     pub images: BTreeMap<(ServiceId, NodeId), bool>,
-    /// Gives a stack that fails over the names that its clients know.
+    /// Has the names of the sites.
     pub routes: Arc<RouteTable>,
     /// Each stack with `max_loss` counts as having a current copy, if a node can keep one.
     pub assumes_copies: bool,
@@ -64,6 +67,8 @@ pub struct HostLoss {
     pub nodes: BTreeSet<NodeId>,
     /// The worst first.
     pub effects: Vec<LossEffect>,
+    /// The sites that suffer from the effects, the worst first.
+    pub sites: Vec<SiteLoss>,
 }
 
 /// Returns whether any node has the property.
@@ -103,31 +108,46 @@ pub fn check(view: ClusterView<'_>, query: &LossQuery) -> Vec<HostLoss> {
     let unseen = state
         .nodes()
         .find(|node| view.liveness.of(node.id) == NodeState::Unknown);
+    let sites = Sites::of(state, |id| query.routes.services.get(&id).map(Arc::as_ref));
+    let shared = SharedFacts {
+        standby_groups,
+        offline_sites: sites.offline_already(view),
+        sites,
+    };
     let losses = groups.into_iter().map(|(name, nodes)| {
-        let effects = match unseen {
+        let predicted = match unseen {
             Some(node) => Err(LossCause::NodeUnseen(volumes::node_name(state, node.id))),
-            None => effects(view, query, &standby_groups, &nodes, &mut budget)
-                .ok_or(LossCause::TooLarge),
+            None => predict(view, query, &shared, &nodes, &mut budget).ok_or(LossCause::TooLarge),
         };
-        let effects =
-            effects.unwrap_or_else(|cause| vec![LossEffect::of_cluster(Outcome::Unknown, cause)]);
+        let (effects, sites) = predicted.unwrap_or_else(|cause| {
+            let unknown = LossEffect::of_cluster(Outcome::Unknown, cause);
+            (vec![unknown], Vec::new())
+        });
         HostLoss {
             name,
             nodes,
             effects,
+            sites,
         }
     });
     losses.collect()
 }
 
+/// What all losses of one check have in common.
+struct SharedFacts<'a> {
+    standby_groups: Vec<StandbyGroup>,
+    sites: Sites<'a>,
+    offline_sites: Vec<SiteLoss>,
+}
+
 /// Returns `None` if the budget does not suffice.
-fn effects(
+fn predict(
     view: ClusterView<'_>,
     query: &LossQuery,
-    standby_groups: &[StandbyGroup],
+    shared: &SharedFacts<'_>,
     lost: &BTreeSet<NodeId>,
     budget: &mut usize,
-) -> Option<Vec<LossEffect>> {
+) -> Option<(Vec<LossEffect>, Vec<SiteLoss>)> {
     let state = view.state;
     // The copies of the state, and the passes over it.
     *budget = budget.checked_sub(state.nodes.len() + state.services.len())?;
@@ -138,7 +158,7 @@ fn effects(
         .filter(|(node, works)| **works && !lost.contains(node))
         .count();
     let has_quorum = 2 * left > voters;
-    let standbys = StandbyLoss::of(view, query, standby_groups, lost, has_quorum);
+    let standbys = StandbyLoss::of(view, query, &shared.standby_groups, lost, has_quorum);
     let mut effects = services::effects(view, query, lost, &standbys, has_quorum, budget)?;
     if !has_quorum {
         let cause = LossCause::Quorum {
@@ -149,10 +169,17 @@ fn effects(
         effects.push(LossEffect::of_cluster(Outcome::Stops, cause));
     }
     effects.extend(of_data(state, lost, &standbys));
-    let of_stacks = standbys.into_effects(view, query, &effects);
+    let sites = shared.sites.losses(
+        state,
+        &effects,
+        &standbys,
+        &shared.offline_sites,
+        has_quorum,
+    );
+    let of_stacks = standbys.into_effects(view, query, &effects, &sites);
     effects.extend(of_stacks);
     effects.sort_by(|one, other| (other.outcome, &one.subject).cmp(&(one.outcome, &other.subject)));
-    Some(effects)
+    Some((effects, sites))
 }
 
 fn of_data(
@@ -186,9 +213,17 @@ fn of_data(
                     is_directory,
                 }
             }
-            None => LossCause::NoBackup {
-                has_store: operations.has_writable_store(),
-            },
+            None => {
+                let own = volume.backup.as_ref().map(|backup| &backup.policy.store);
+                let writable = operations
+                    .stores
+                    .values()
+                    .filter(|store| !store.is_read_only);
+                let store = writable.min_by_key(|store| Some(&store.name) != own);
+                LossCause::NoBackup {
+                    store: store.map(|store| store.name.clone()),
+                }
+            }
         };
         LossEffect {
             subject: LossSubject::Volume(volume.name.clone()),

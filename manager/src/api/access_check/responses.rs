@@ -463,7 +463,9 @@ impl TokenView<'_> {
     }
 
     fn losses(&self, losses: &mut [v1::HostLoss]) {
-        for v1::HostLoss { effects, .. } in losses {
+        for v1::HostLoss { effects, sites, .. } in losses {
+            sites.retain(|site| self.token.covers(site.stack.as_deref()));
+            self.sentences(sites.iter_mut().map(|site| &mut site.summary));
             for one in effects
                 .iter_mut()
                 .filter(|one| !self.token.covers(one.stack.as_deref()))

@@ -9,10 +9,13 @@ use std::{
 
 use muster_types::{id::NodeId, service::Service, show, waiting::WaitingOn};
 
-use super::{LossCause, LossEffect, LossQuery, LossSubject, Outcome, check, is_required};
+use super::{
+    LossCause, LossEffect, LossQuery, LossSubject, Outcome, Sites, advice, check, is_required,
+};
 use crate::{
     cluster::liveness::ClusterView,
     preview::pending,
+    routing,
     services::progress::{Down, task::is_serving},
     state::State,
 };
@@ -199,7 +202,10 @@ pub fn warnings(
         assumes_copies: true,
         ..LossQuery::default()
     };
-    sentences(&wider_gaps(before, after, &query).unwrap_or_default())
+    sentences(
+        after,
+        &wider_gaps(before, after, &query).unwrap_or_default(),
+    )
 }
 
 /// Like [`warnings`], but rejects a change that makes the check fail if the cluster requires it to pass.
@@ -249,37 +255,40 @@ pub fn admit(
                 }
                 None if has_repair => return None,
                 // The cause could show the caller details of another stack.
-                None => (format!("no room is left for service {name}"), MAKE_ROOM),
+                None => (
+                    format!("no room is left for service {name}"),
+                    MAKE_ROOM.to_owned(),
+                ),
             };
             Some(LossError {
                 reason: format!("without node {}, {effect}", gap.node),
-                next_step: next_step.to_owned(),
+                next_step,
             })
         })
         .collect();
     if errors.is_empty() {
-        Ok(sentences(&gaps))
+        Ok(sentences(after, &gaps))
     } else {
         Err(errors)
     }
 }
 
-/// The steps of `cluster check` do not fit, because they update a service that has the change already.
-fn next_step(gap: &LossGap) -> &'static str {
+/// The commands of `cluster check` do not fit, because they update a service that has the change already.
+fn next_step(gap: &LossGap) -> String {
+    let effect = &gap.effect;
     if gap.outcome == Outcome::Overloads {
-        MAKE_ROOM
-    } else if matches!(gap.effect.cause, Some(LossCause::AwaitsPromotion(_))) {
-        "give its stack a max_loss and a second node that can run it, or accept the stop with \
-         `x-muster: {may_stop: true}`"
-    } else if matches!(
-        gap.effect.cause,
-        Some(LossCause::Unplaced(WaitingOn::Volume { .. }))
-    ) {
-        "replicate it as in docs/members.md, or accept the stop with `x-muster: {may_stop: true}` \
-         or the label muster.may_stop=true"
-    } else {
-        "let a second node serve it, or accept the stop with `x-muster: {may_stop: true}` or the \
-         label muster.may_stop=true"
+        return MAKE_ROOM.to_owned();
+    }
+    if let Some(LossCause::AwaitsPromotion(_)) = &effect.cause {
+        return "give its stack an `x-muster.standby.max_loss` and a second node that can run it"
+            .to_owned();
+    }
+    if let Some(LossCause::Unplaced(WaitingOn::Volume { name, .. })) = &effect.cause {
+        return advice::for_volume(name, effect.gap_subject()).to_string();
+    }
+    match effect.next_step() {
+        Some(step) if effect.stack.is_some() => step.to_string(),
+        Some(_) | None => "let a second node serve it".to_owned(),
     }
 }
 
@@ -313,7 +322,25 @@ fn changes<'a>(before: ClusterView<'_>, after: &'a State) -> BTreeMap<&'a str, C
     changes.collect()
 }
 
-fn sentences(gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
+/// Returns the words for the sites that go offline with the services that stop. They are empty if there is none.
+fn offline_sites(state: &State, gaps: &BTreeMap<String, LossGap>) -> String {
+    let routed = routing::services(state);
+    let sites = Sites::of(state, |id| routed.get(&id));
+    let stopped = gaps.iter().filter(|(_, gap)| gap.outcome == Outcome::Stops);
+    let names: BTreeSet<String> = stopped
+        .flat_map(|(service, _)| sites.needing(service))
+        .map(|(name, _)| name.to_owned())
+        // A service that only publishes ports is named already.
+        .filter(|name| !gaps.contains_key(name))
+        .collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    let names: Vec<String> = names.into_iter().collect();
+    format!(", and take {} offline", show::listed(&names, NAMES_MAX))
+}
+
+fn sentences(after: &State, gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
     let ways = [
         (Outcome::Stops, "stop"),
         (Outcome::Overloads, "leave too little memory for"),
@@ -325,8 +352,13 @@ fn sentences(gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
         let names: Vec<_> = worse.map(|(name, _)| format!("service {name}")).collect();
         (!names.is_empty()).then(|| {
             let names = show::listed(&names, NAMES_MAX);
+            let sites = if outcome == Outcome::Stops {
+                offline_sites(after, gaps)
+            } else {
+                String::new()
+            };
             format!(
-                "the loss of one node would then {verb} {names}; `muster cluster check` shows why"
+                "the loss of one node would then {verb} {names}{sites}; `muster cluster check` shows why"
             )
         })
     });

@@ -1,13 +1,16 @@
-//! One effect of the loss of a host, with its sentence and the step that closes the gap.
+//! One effect of the loss of a host, with its sentence.
 
 use std::time::Duration;
 
 use muster_types::{
-    problem::{StandbyGap, StandbyObstacle},
+    next_step::NextStep,
+    problem::StandbyGap,
     show,
     time::Timestamp,
     waiting::{FilterFailure, WaitingOn},
 };
+
+use super::advice::{self, GapSubject};
 
 /// Maximum number of routes in the sentence about a failover.
 const NAMES_MAX: usize = 3;
@@ -92,7 +95,8 @@ pub enum LossCause {
     PortAddress(u16),
     Dependency(String),
     NoBackup {
-        has_store: bool,
+        /// A store that can take one.
+        store: Option<String>,
     },
     BackupDamaged,
     /// Has the name of the store.
@@ -222,24 +226,8 @@ impl LossEffect {
             Outcome::Overloads => "overloads another node",
             Outcome::Stops => "stops",
         };
-        let (reason, next) = self
-            .cause
-            .as_ref()
-            .map(|cause| (cause.reason(now), cause.next_step(name)))
-            .unzip();
-        let lacks_standby = self.stack.is_some()
-            && matches!(
-                self.cause,
-                Some(LossCause::Unplaced(WaitingOn::Volume { .. }))
-            );
-        let next = next.flatten().map(|step| {
-            if lacks_standby {
-                format!("give its stack a standby copy with `{TURN_ON_FAILOVER}`, {step}")
-            } else {
-                step
-            }
-        });
-        let allowed = if self.may_stop && self.outcome == Outcome::Stops {
+        let reason = self.cause.as_ref().map(|cause| cause.reason(now));
+        let allowed = if self.may_stop && self.outcome >= Outcome::Unknown {
             ", as may_stop allows"
         } else {
             ""
@@ -250,12 +238,30 @@ impl LossEffect {
             .chain(reason);
         (
             parts.into_iter().collect::<Vec<_>>().join(": "),
-            next.filter(|_| !self.may_stop),
+            self.next_step().map(|step| step.to_string()),
         )
+    }
+
+    pub(super) fn gap_subject(&self) -> GapSubject<'_> {
+        let name = match &self.subject {
+            LossSubject::Cluster => "",
+            LossSubject::Stack(name) | LossSubject::Service(name) | LossSubject::Volume(name) => {
+                name.as_str()
+            }
+        };
+        let stack = self.stack.as_deref();
+        GapSubject { name, stack }
+    }
+
+    /// Returns the step that closes the gap. There is none for a stop that the user has accepted.
+    #[must_use]
+    pub fn next_step(&self) -> Option<NextStep> {
+        let cause = self.cause.as_ref().filter(|_| !self.may_stop)?;
+        advice::next_step(cause, self.gap_subject())
     }
 }
 
-fn rejections(waiting: &WaitingOn) -> impl Iterator<Item = &FilterFailure> {
+pub(super) fn rejections(waiting: &WaitingOn) -> impl Iterator<Item = &FilterFailure> {
     let all = if let WaitingOn::NoSuitableNode { rejections, .. } = waiting {
         rejections.as_slice()
     } else {
@@ -272,9 +278,6 @@ pub(super) fn lacks_resources(waiting: &WaitingOn) -> bool {
         )
     })
 }
-
-const ADD_NODE: &str = "add a node with `muster join-token worker`";
-const TURN_ON_FAILOVER: &str = "muster cluster update --standby 2m";
 
 impl LossCause {
     fn reason(&self, now: Timestamp) -> String {
@@ -369,161 +372,4 @@ impl LossCause {
             }
         }
     }
-
-    fn next_step(&self, name: &str) -> Option<String> {
-        let name = show::shell_word(name);
-        Some(match self {
-            Self::Quorum { nodes: ..3, .. } => {
-                "join hosts with `muster join-token manager` until there are three".to_owned()
-            }
-            Self::Quorum { .. } => {
-                "run three managers that work and fail separately, with `muster node promote NODE`"
-                    .to_owned()
-            }
-            Self::TooLarge => {
-                "check zones instead, with `muster cluster check --by node.labels.zone`".to_owned()
-            }
-            Self::NodeUnseen(_) | Self::Unprobed { .. } => {
-                "repeat the command in a moment".to_owned()
-            }
-            Self::Unplaced(waiting) => for_unplaced(waiting, &name),
-            Self::NoOtherNode => format!(
-                "let it use a second node with `muster service update {name}`, or {ADD_NODE}"
-            ),
-            Self::NoMajority => {
-                "run three members that fail separately; `muster volume move` moves one".to_owned()
-            }
-            Self::ImageMissing(image) | Self::ImageUnverified { image, .. } => {
-                let image = show::shell_word(image);
-                format!(
-                    "run `muster image push {image}`, then `muster service update --image {image} {name}`"
-                )
-            }
-            Self::PathUnverified { .. } => {
-                "check that the path exists there, or send the files along with `muster up`"
-                    .to_owned()
-            }
-            Self::Unmeasured { .. } => {
-                "repeat the command when they run on upgraded nodes, or give them --reserve-memory"
-                    .to_owned()
-            }
-            Self::OtherFiles(_) => {
-                "if they matter, give the mount the scope cluster and back it up".to_owned()
-            }
-            Self::Memory { .. } => format!("add memory, or {ADD_NODE}"),
-            Self::Strained { .. } | Self::Unreachable { .. } => {
-                "solve that problem, which `muster status` shows".to_owned()
-            }
-            Self::PortAddress(_) => format!(
-                "publish it at a second address with `muster service update --publish-add PORT {name}`"
-            ),
-            Self::NoBackup { has_store: false } => {
-                format!(
-                    "run `muster backup-store add NAME URL`, then `muster volume backup {name}`"
-                )
-            }
-            Self::NoBackup { has_store: true } => {
-                format!(
-                    "run `muster volume backup {name}`, and make sure that the volume has a schedule"
-                )
-            }
-            Self::BackupOnSameHost(_) => format!(
-                "add a store on S3 or on a network file system with `muster backup-store add NAME URL`, and make it \
-                 the store of {name}"
-            ),
-            Self::BackupDamaged => format!(
-                "back it up to another store with `muster volume backup --store STORE {name}`"
-            ),
-            Self::NoStandby(None) => "repeat the command in a moment".to_owned(),
-            Self::NoStandby(Some(gap)) => gap.describe().1,
-            Self::NoFailover(gap) => for_no_failover(gap),
-            Self::StandbyLost(_) => {
-                "keep backups in a store outside of these nodes; `muster backup-store ls` shows the stores".to_owned()
-            }
-            Self::StandbyWithoutQuorum(_) => {
-                "after such a loss, follow the steps in docs/runbook/two-hosts.md".to_owned()
-            }
-            Self::NoLeader
-            | Self::Failover(_)
-            | Self::AwaitsPromotion(_)
-            | Self::Frozen(_)
-            | Self::Isolation
-            | Self::Member { .. }
-            | Self::Dependency(_)
-            | Self::Backup { .. } => return None,
-        })
-    }
-}
-
-/// The steps of `muster status` promote the copy, and so do not fit while the primary is up.
-fn for_no_failover(gap: &StandbyGap) -> String {
-    match gap.obstacle {
-        StandbyObstacle::NoConsent => format!(
-            "allow a failover with `{TURN_ON_FAILOVER}`, or run `muster volume promote {}` after such a loss",
-            show::shell_word(&gap.volume)
-        ),
-        StandbyObstacle::KeepsVolumes => format!(
-            "end the drain with `muster node update --availability active {}`",
-            gap.primary
-        ),
-        StandbyObstacle::NoCopy
-        | StandbyObstacle::NoFence
-        | StandbyObstacle::AgeUnknown
-        | StandbyObstacle::TooOld(_)
-        | StandbyObstacle::LacksVolume(_) => {
-            "wait for the next round; `muster status` shows why if it is late".to_owned()
-        }
-        StandbyObstacle::NotUpgraded
-        | StandbyObstacle::SingleNode
-        | StandbyObstacle::NoNode(_)
-        | StandbyObstacle::Unusable(_)
-        | StandbyObstacle::NodeDown
-        | StandbyObstacle::Rounds(_)
-        | StandbyObstacle::Slow
-        | StandbyObstacle::StillServing
-        | StandbyObstacle::Waiting(_)
-        | StandbyObstacle::Promoting => gap.describe().1,
-    }
-}
-
-fn for_unplaced(waiting: &WaitingOn, name: &str) -> String {
-    if matches!(waiting, WaitingOn::Volume { .. }) {
-        return format!(
-            "replicate it as in docs/members.md, or accept the stop with \
-             `muster service update --label-add muster.may_stop=true {name}`"
-        );
-    }
-    let other_way = rejections(waiting).find_map(|rejection| {
-        let update = |flag: &str| Some(format!("service update {flag} {name}"));
-        match rejection {
-            FilterFailure::Memory { .. } => update("--reserve-memory SIZE"),
-            FilterFailure::Cpu { .. } => update("--reserve-cpu CPUS"),
-            FilterFailure::MaxReplicas(max) => update(&format!(
-                "--replicas-max-per-node {}",
-                max.saturating_add(1)
-            )),
-            FilterFailure::Constraint(one) => update(&format!(
-                "--constraint-rm {}",
-                show::shell_word(&one.to_string())
-            )),
-            FilterFailure::NodePaused | FilterFailure::NodeDrained => {
-                Some("node update --availability active NODE".to_owned())
-            }
-            FilterFailure::NodeDown
-            | FilterFailure::NodeUnknown
-            | FilterFailure::EngineUnavailable(_)
-            | FilterFailure::HostPort(_)
-            | FilterFailure::Device(_)
-            | FilterFailure::DevicesTaken(_)
-            | FilterFailure::NetworksUnavailable(_)
-            | FilterFailure::TooOld
-            | FilterFailure::Platform(_)
-            | FilterFailure::Path(_)
-            | FilterFailure::NetworkOwner(_) => None,
-        }
-    });
-    other_way.map_or_else(
-        || ADD_NODE.to_owned(),
-        |command| format!("run `muster {command}`, or {ADD_NODE}"),
-    )
 }

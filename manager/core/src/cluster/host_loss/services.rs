@@ -35,6 +35,7 @@ use crate::{
         predicates::has_started,
         progress::{Down, task::is_serving},
     },
+    stacks::dependencies::Dependencies,
     state::State,
     volumes,
 };
@@ -133,7 +134,7 @@ pub(super) fn effects(
         (effect.replicas[0] > 0).then_some((service.spec.name.as_str(), effect))
     });
     let mut effects = effects.collect();
-    while loss.add_dependents(&mut effects) {}
+    loss.add_dependents(&mut effects);
     Some(effects.into_values().collect())
 }
 
@@ -502,46 +503,48 @@ impl<'a> LossComparison<'a> {
         Some((Outcome::Unknown, LossCause::Unreachable { node, source }))
     }
 
-    /// Returns whether it has added any, which may have dependents too.
-    fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) -> bool {
+    /// Marks the services that keep running, but depend on one that stops.
+    fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) {
         let state = self.before.state;
-        let mut has_added = false;
-        let releases = state.stacks().filter_map(|stack| stack.last_deployed());
-        let all: BTreeMap<_, _> = releases
-            .flat_map(|revision| &revision.release.services)
+        let stopped: Vec<&str> = effects
+            .iter()
+            .filter(|(_, effect)| effect.outcome == Outcome::Stops)
+            .map(|(name, _)| *name)
             .collect();
-        for (&name, released) in &all {
-            // An API often names only its migration, which names the database.
-            let direct = released.depends_on.iter();
-            let jobs = direct
-                .clone()
-                .filter_map(|other| all.get(other))
-                .filter(|other| other.spec.mode.is_job());
-            let mut needed = direct.chain(jobs.flat_map(|job| &job.depends_on));
-            let stops = |other: &&String| {
-                effects
-                    .get(other.as_str())
-                    .is_some_and(|one| matches!(one.outcome, Outcome::Stops | Outcome::Impaired))
-            };
-            if let Some(other) = needed.find(stops)
-                && let Some(service) = state
-                    .service_named(name)
-                    .filter(|one| !one.spec.mode.is_job())
-                && let own = effects.get(name.as_str())
-                && own.is_none_or(|own| own.outcome < Outcome::Impaired && !own.lacks_room)
-                && let replicas @ [1..=u32::MAX, _] =
-                    own.map_or_else(|| [self.replicas(service); 2], |own| own.replicas)
-            {
-                let cause = LossCause::Dependency(other.clone());
-                effects.insert(
-                    name,
-                    effect(service, Outcome::Impaired, Some(cause), replicas),
-                );
-                has_added = true;
+        if stopped.is_empty() {
+            return;
+        }
+        let dependencies = Dependencies::of(state);
+        for needed in stopped {
+            for name in dependencies.dependents(needed) {
+                let own = effects.get(name);
+                if let Some(service) = state.service_named(name)
+                    && own.is_none_or(|own| own.outcome < Outcome::Impaired && !own.lacks_room)
+                    && let replicas @ [1..=u32::MAX, _] =
+                        own.map_or_else(|| [self.replicas(service); 2], |own| own.replicas)
+                {
+                    let cause = LossCause::Dependency(needed.to_owned());
+                    effects.insert(
+                        name,
+                        effect(service, Outcome::Impaired, Some(cause), replicas),
+                    );
+                }
             }
         }
-        has_added
     }
+}
+
+/// Returns whether each task of the service is on a node that is down, or fits nowhere.
+pub(super) fn runs_nowhere(view: ClusterView<'_>, service: &Service) -> bool {
+    let is_down = |node| view.liveness.down_since(node).is_some();
+    let mut active = view
+        .state
+        .tasks_of_service(service.id)
+        .filter(|task| task.is_active())
+        .peekable();
+    !service.spec.mode.is_job()
+        && active.peek().is_some()
+        && active.all(|task| is_unplaceable(task) || home(view.state, task).is_some_and(is_down))
 }
 
 /// Returns the names of the mounts that the tasks write to on their own nodes.

@@ -17,7 +17,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{FailoverForecast, LossCause, LossEffect, LossQuery, LossSubject, Outcome};
+use super::{FailoverForecast, LossCause, LossEffect, LossQuery, LossSubject, Outcome, SiteLoss};
 use crate::{
     cluster::{
         lease_timing::LeaseTiming,
@@ -121,12 +121,13 @@ impl<'a> StandbyLoss<'a> {
         }
     }
 
-    /// Returns the effects on the stacks. `of_services` shows whether a promotion brings a stack back.
+    /// Returns the effects on the stacks. `of_services` and `sites` show whether a promotion brings a stack back.
     pub(super) fn into_effects(
         self,
         view: ClusterView<'_>,
         query: &LossQuery,
         of_services: &[LossEffect],
+        sites: &[SiteLoss],
     ) -> Vec<LossEffect> {
         let mut effects = self.waiting;
         for row in self.promoted {
@@ -135,7 +136,11 @@ impl<'a> StandbyLoss<'a> {
                 .filter(|effect| effect.stack.as_ref() == Some(&row.stack) && !effect.may_stop)
                 .map(|effect| effect.outcome)
                 .collect();
-            let is_back = !outcomes.is_empty() && !outcomes.contains(&Outcome::Stops);
+            let has_offline_site = sites.iter().any(|site| {
+                site.stack.as_ref() == Some(&row.stack) && site.state.outcome() == Outcome::Stops
+            });
+            let is_back =
+                !outcomes.is_empty() && !outcomes.contains(&Outcome::Stops) && !has_offline_site;
             let names = if is_back {
                 public_names(view.state, query, &row.stack)
             } else {
