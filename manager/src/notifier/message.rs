@@ -276,6 +276,7 @@ fn problems(cluster: &ClusterLabel, due: &Notification) -> Vec<Value> {
         let mut entry = entry("firing", announcement(problem));
         entry["caused_by"] = json!(problem.caused_by);
         entry["offline"] = json!(problem.offline);
+        entry["impaired"] = json!(problem.impaired);
         entry["steps"] = problem.next_step().to_json();
         entry["url"] = json!(cluster.link(Some(problem)));
         entry

@@ -3,6 +3,8 @@
 //! An incident is announced when one of its problems has held for the webhook's delay, and again when it ends. The
 //! announced problems are in the replicated state, so a new leader repeats none. The times of the others are only in
 //! the leader's memory.
+//!
+//! A problem that comes and goes is one episode. It is announced once, and ends only after it has stayed away.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,8 +19,12 @@ use muster_types::{
 
 use crate::state::State;
 
-/// A problem that returns within this time has not ended. A new leader needs as long to learn of all problems.
+/// A problem that returns within this time has held throughout. A new leader needs as long to learn of all problems.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
+/// A problem that returns within this time continues its episode.
+const EPISODE_GAP_MAX: Duration = Duration::from_mins(5);
+/// A webhook gets the end of a problem that has been gone for so many of its delays, within the two times above.
+const QUIET_DELAYS: u32 = 5;
 /// Time for which the end of a problem waits for the rest of its incident, such as the tasks of a host that is back.
 const RECOVERY_TIME: Duration = Duration::from_mins(1);
 /// Maximum number of problems that begin, and that end, in one log entry.
@@ -31,6 +37,8 @@ pub struct ProblemTracker {
     seen: BTreeMap<String, TrackedProblem>,
     /// The time since which the leader knows the state of every node.
     informed_at: Option<Timestamp>,
+    /// The time of the first observation.
+    began_at: Option<Timestamp>,
     now: Timestamp,
 }
 
@@ -43,6 +51,24 @@ struct TrackedProblem {
     /// The start of its present outage, if it began without one.
     worsened_at: Option<Timestamp>,
     seen_at: Timestamp,
+    episode: Episode,
+}
+
+/// The appearances of one problem that have followed each other closely.
+#[derive(Clone, Copy, Debug)]
+struct Episode {
+    began_at: Timestamp,
+    /// The time for which the problem has held before its present appearance.
+    held_before: Duration,
+}
+
+impl TrackedProblem {
+    /// Returns whether the problem has held for the delay: without a break, or in sum while it keeps returning.
+    fn has_held(&self, delay: Duration) -> bool {
+        let held = self.seen_at.since(self.since);
+        let keeps_returning = self.seen_at.since(self.episode.began_at) >= EPISODE_GAP_MAX;
+        held >= delay || keeps_returning && held + self.episode.held_before >= delay
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,6 +125,7 @@ pub fn announcement(problem: &Problem) -> (String, AnnouncedProblem) {
 impl ProblemTracker {
     pub fn observe(&mut self, problems: &[Problem], knows_all_nodes: bool, now: Timestamp) {
         self.informed_at = self.informed_at.or(Some(now)).filter(|_| knows_all_nodes);
+        self.began_at = self.began_at.filter(|at| *at <= now).or(Some(now));
         for (id, problem) in problems
             .iter()
             .map(|problem| (problem.id(), problem))
@@ -122,12 +149,28 @@ impl ProblemTracker {
                     }),
                 problem: problem.clone(),
                 seen_at: now,
+                episode: self.episode_of(&id, now),
             };
             self.seen.insert(id, tracked);
         }
         self.now = now;
-        self.seen
-            .retain(|_, one| now.since(one.seen_at) < RECOVERY_TIME);
+        self.seen.retain(|_, one| {
+            one.seen_at <= now && now.since(one.seen_at) < EPISODE_GAP_MAX + RECOVERY_TIME
+        });
+    }
+
+    fn episode_of(&self, id: &str, now: Timestamp) -> Episode {
+        match self.seen.get(id) {
+            Some(known) if self.holds(known) => known.episode,
+            Some(known) if now.since(known.seen_at) < EPISODE_GAP_MAX => Episode {
+                began_at: known.episode.began_at,
+                held_before: known.episode.held_before + known.seen_at.since(known.since),
+            },
+            Some(_) | None => Episode {
+                began_at: now,
+                held_before: Duration::ZERO,
+            },
+        }
     }
 
     fn holds(&self, problem: &TrackedProblem) -> bool {
@@ -211,29 +254,43 @@ impl ProblemTracker {
     /// A problem whose cause has just ended gets time to end too.
     fn has_lasted(&self, problem: &Problem, delay: Duration) -> bool {
         let tracked = &self.seen[&problem.id()];
-        self.now.since(tracked.since) >= delay
-            && self
-                .seen
-                .get(&tracked.incident)
-                .is_none_or(|cause| cause.seen_at == self.now)
+        let cause = self.seen.get(&tracked.incident);
+        tracked.has_held(delay)
+            && cause.is_none_or(|cause| {
+                cause.seen_at == self.now || self.now.since(cause.seen_at) >= RECOVERY_TIME
+            })
     }
 
     fn ended(&self, webhook: &Webhook) -> BTreeMap<String, AnnouncedProblem> {
         let holding = self.seen.iter().filter(|(_, one)| self.holds(one));
         // A problem that has become another one ends when that is announced.
-        let young = holding.clone().filter(|(id, one)| {
+        let young = holding.filter(|(id, one)| {
             !webhook.announced.contains_key(*id) && self.now.since(one.since) < webhook.delay
         });
         let young: BTreeSet<_> = young
             .map(|(_, one)| one.problem.subject.to_string())
             .collect();
-        let open: BTreeSet<_> = holding.map(|(_, one)| &one.incident).collect();
-        let ended = webhook.announced.iter().filter(|(id, problem)| {
-            self.seen
-                .get(*id)
-                .is_none_or(|one| !open.contains(&one.incident))
-                && !young.contains(&problem.subject)
-        });
+        let quiet = webhook
+            .delay
+            .saturating_mul(QUIET_DELAYS)
+            .clamp(SETTLE_TIME, EPISODE_GAP_MAX);
+        let recent = self
+            .seen
+            .values()
+            .filter(|one| self.now.since(one.seen_at) < quiet);
+        let open: BTreeSet<_> = recent.map(|one| &one.incident).collect();
+        let is_over = |id: &str| match self.seen.get(id) {
+            Some(one) => {
+                !open.contains(&one.incident)
+                    || self.now.since(one.seen_at) + SETTLE_TIME >= quiet + RECOVERY_TIME
+            }
+            // The leader before may have seen it last.
+            None => self.began_at.is_some_and(|at| self.now.since(at) >= quiet),
+        };
+        let ended = webhook
+            .announced
+            .iter()
+            .filter(|(id, problem)| is_over(id.as_str()) && !young.contains(&problem.subject));
         ended
             .map(|(id, problem)| (id.clone(), problem.clone()))
             .collect()
@@ -331,7 +388,7 @@ mod tests {
             webhook.announced.extend(due.begun.iter().map(announcement));
             (!due.is_empty()).then_some((second, due.begun.len(), due.ended.len()))
         };
-        (0..600).filter_map(message).collect()
+        (0..900).filter_map(message).collect()
     }
 
     #[test]
@@ -339,15 +396,19 @@ mod tests {
         let slack = || webhook(WebhookFormat::Slack);
         assert_eq!(
             messages_of_loss(slack(), 100..310),
-            [(60, 3, 0), (334, 0, 3)]
+            [(60, 3, 0), (619, 0, 3)]
         );
         assert_eq!(
             messages_of_loss(webhook(WebhookFormat::Json), 100..310),
-            [(60, 3, 0), (160, 1, 0), (334, 0, 4)]
+            [(60, 3, 0), (160, 1, 0), (619, 0, 4)]
         );
         assert!(
-            messages_of_loss(slack(), 100..500).contains(&(359, 1, 1)),
+            messages_of_loss(slack(), 100..500).contains(&(359, 1, 0)),
             "an effect outlasts its cause"
+        );
+        assert!(
+            messages_of_loss(slack(), 100..900).contains(&(644, 0, 1)),
+            "the end of the cause does not wait for it"
         );
     }
 
@@ -359,7 +420,7 @@ mod tests {
         };
         assert_eq!(
             messages_of_loss(of("blog"), 0..0),
-            [(80, 2, 0), (334, 0, 2)]
+            [(80, 2, 0), (619, 0, 2)]
         );
         assert_eq!(messages_of_loss(of("shop"), 0..0), []);
         let muted = |end: u64| Webhook {
@@ -368,7 +429,7 @@ mod tests {
         };
         assert_eq!(
             messages_of_loss(muted(200), 0..0),
-            [(200, 2, 0), (334, 0, 2)]
+            [(200, 2, 0), (619, 0, 2)]
         );
         assert_eq!(messages_of_loss(muted(400), 0..0), []);
     }
@@ -406,7 +467,7 @@ mod tests {
                 Problem::new(
                     SubjectKind::Node,
                     "host2",
-                    if *second < 400 {
+                    if *second < 1_400 {
                         ProblemCause::NodeDown
                     } else {
                         ProblemCause::ManagerUnreachable
@@ -425,32 +486,51 @@ mod tests {
             webhook.announced.extend(due.begun.iter().map(announcement));
             !due.is_empty()
         };
-        (0..500).filter(is_sent).collect()
+        (0..1_800).filter(is_sent).collect()
     }
 
     #[test]
     fn a_problem_is_announced_once_after_a_minute_and_once_at_its_end() {
-        assert_eq!(messages(|second| second < 59, 999), [0; 0]);
-        assert_eq!(messages(|second| second <= 300, 999), [60, 315]);
+        assert_eq!(messages(|second| second < 59, 9_999), [0; 0]);
+        assert_eq!(messages(|second| second <= 300, 9_999), [60, 600]);
         assert_eq!(
-            messages(|second| second <= 300 && second % 10 < 3, 999),
-            [60, 315],
+            messages(|second| second <= 300 && second % 10 < 3, 9_999),
+            [60, 600],
             "it flaps"
         );
         assert_eq!(
             messages(|second| second <= 300, 100),
-            [60, 315],
+            [60, 600],
             "the leader changes"
         );
         assert_eq!(
             messages(|second| second <= 110, 100),
-            [60, 145],
+            [60, 400],
             "it ends during the change"
         );
     }
 
     #[test]
+    fn a_problem_that_comes_and_goes_is_one_message() {
+        let long_visits = |second: u64| second < 1_000 && second % 240 < 90;
+        assert_eq!(messages(long_visits, 9_999), [60, 1_299]);
+        assert_eq!(
+            messages(long_visits, 100),
+            [60, 1_299],
+            "the leader changes"
+        );
+        let short_visits = |second: u64| second < 1_000 && second % 80 < 20;
+        assert_eq!(
+            messages(short_visits, 9_999),
+            [320, 1_279],
+            "no visit lasts for the delay"
+        );
+        let twice = |second: u64| second < 180 && second % 90 < 40;
+        assert_eq!(messages(twice, 9_999), [0; 0], "two hosts reboot");
+    }
+
+    #[test]
     fn a_problem_that_changes_its_kind_is_not_resolved_in_between() {
-        assert_eq!(messages(|_| true, 999), [60, 460]);
+        assert_eq!(messages(|_| true, 9_999), [60, 1_460, 1_699]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Problem, ProblemCause as Cause};
+use super::{Problem, ProblemCause as Cause, SiteState};
 use crate::{next_step::NextStep, show};
 
 /// A headline has to fit a phone's notification.
@@ -16,7 +16,7 @@ pub struct Incident<'a> {
 }
 
 impl<'a> Incident<'a> {
-    /// Outages of routes come first. A problem whose cause is not among these is an incident of its own.
+    /// Incidents from which sites suffer come first. A problem whose cause is not among these is an incident of its own.
     pub fn group(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Self> {
         let (roots, effects): (Vec<&Problem>, Vec<_>) = problems
             .into_iter()
@@ -38,7 +38,7 @@ impl<'a> Incident<'a> {
                 None => incidents.push(alone(effect)),
             }
         }
-        incidents.sort_by_cached_key(|incident| !incident.problems().any(Problem::closes_routes));
+        incidents.sort_by_cached_key(|incident| !incident.problems().any(Problem::hurts_sites));
         incidents
     }
 
@@ -49,31 +49,58 @@ impl<'a> Incident<'a> {
     /// Returns whether the headline says more than the root's own reason.
     #[must_use]
     pub fn needs_headline(&self) -> bool {
-        !self.effects.is_empty() || self.root.closes_routes()
+        !self.effects.is_empty() || self.root.hurts_sites()
     }
 
     /// Returns the effect and its cause. It has no output of tasks.
     #[must_use]
     pub fn headline(&self) -> String {
-        let offline = self.problems().flat_map(|one| {
-            one.offline
-                .iter()
-                .map(move |name| (!one.closes_routes(), name))
-        });
-        let offline: Vec<_> = offline
-            .into_iter()
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .map(|(_, name)| name.clone())
-            .collect();
-        let names = show::listed(&offline, OFFLINE_SHOWN_MAX);
         let cause = self.root.clause();
-        match offline.as_slice() {
-            [] => cause,
-            [_] if !self.needs_headline() => cause,
-            [_] => format!("{names} is offline, because {cause}"),
-            _ => format!("{names} are offline, because {cause}"),
+        if !self.needs_headline() {
+            return cause;
         }
+        // Sites come before the services that no client knows.
+        let order = if self.problems().any(Problem::closes_routes) {
+            [SiteState::Offline, SiteState::Failing, SiteState::Impaired]
+        } else {
+            [SiteState::Failing, SiteState::Impaired, SiteState::Offline]
+        };
+        let effects: Vec<String> = order
+            .into_iter()
+            .filter_map(|state| self.effect(state))
+            .collect();
+        if effects.is_empty() {
+            return cause;
+        }
+        format!("{}, because {cause}", effects.join(", and "))
+    }
+
+    /// Names the sites and services that the incident puts into this state. Routes come first.
+    fn effect(&self, state: SiteState) -> Option<String> {
+        let mut sorted = BTreeSet::new();
+        for problem in self.problems() {
+            let names = if state == SiteState::Offline {
+                &problem.offline
+            } else {
+                &problem.impaired
+            };
+            for name in names {
+                if SiteState::of(name, self.problems()) == state {
+                    sorted.insert((*name == problem.subject.name, name));
+                }
+            }
+        }
+        let names: Vec<String> = sorted.into_iter().map(|(_, name)| name.clone()).collect();
+        let verb = match names.len() {
+            0 => return None,
+            1 => "is",
+            _ => "are",
+        };
+        Some(format!(
+            "{} {verb} {}",
+            show::listed(&names, OFFLINE_SHOWN_MAX),
+            state.as_str()
+        ))
     }
 
     /// Returns each problem with its reason, and with its next step unless only the root's can help.
@@ -84,6 +111,7 @@ impl<'a> Incident<'a> {
                 Cause::TasksUnplaced { .. }
                     | Cause::NoEligibleNode { .. }
                     | Cause::ServiceOffline { .. }
+                    | Cause::RouteFailing { .. }
                     | Cause::BackupOverdue { .. }
             );
             (
@@ -156,6 +184,10 @@ impl Problem {
             return format!("{id}/{}", standby.primary);
         }
         id
+    }
+
+    fn hurts_sites(&self) -> bool {
+        self.closes_routes() || !self.impaired.is_empty()
     }
 
     fn closes_routes(&self) -> bool {
