@@ -49,6 +49,7 @@ const COLUMNS: &[Column] = &[
     Column::new("ID", "ID"),
     Column::new("CausedBy", "CAUSED BY"),
     Column::new("Offline", "OFFLINE"),
+    Column::new("Impaired", "IMPAIRED"),
 ];
 
 /// Maximum number of problems of one kind for people. Further ones mostly have the same cause.
@@ -281,6 +282,7 @@ fn row(problem: &Problem) -> Vec<String> {
         &problem.id(),
         problem.caused_by.as_deref().unwrap_or_default(),
         &problem.offline.join(","),
+        &problem.impaired.join(","),
     ];
     cells.map(one_line).to_vec()
 }
