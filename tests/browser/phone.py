@@ -139,7 +139,7 @@ def jobs_and_backups() -> None:
 
 def nothing_is_hidden() -> None:
     muster("stack allow shop --bind /var/run/docker.sock")
-    expected = {"access": "equals root", "check": "would cause an outage", "resources": "shop_default"}
+    expected = {"access": "equals root", "check": "app.example.test is offline until", "resources": "shop_default"}
     for page in ["", *SECTIONS.split(), *OBJECTS.split()]:
         browser.assert_fits(f"/{page}", expected.get(page, ""))
     browser.visit("/services/shop_web")

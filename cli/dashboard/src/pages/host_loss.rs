@@ -30,6 +30,85 @@ fn outcome(effect: &v1::LossEffect) -> (Tone, &'static str) {
     (if effect.may_stop { Tone::Idle } else { tone }, word)
 }
 
+fn verdict_status<'a>(verdict: LossVerdict) -> Cell<'a> {
+    let tone = match verdict {
+        LossVerdict::Survives => Tone::Good,
+        LossVerdict::Accepted => Tone::Busy,
+        LossVerdict::Unknown | LossVerdict::Fails => Tone::Bad,
+    };
+    Cell::status((tone, verdict.as_str()))
+}
+
+fn sites_table(view: &View<'_>, losses: &[v1::HostLoss]) -> Markup {
+    let mut sites: Vec<_> = losses
+        .iter()
+        .flat_map(|loss| loss.sites.iter().map(move |site| (loss, site)))
+        .collect();
+    sites.sort_by_key(|(_, site)| Reverse(LossVerdict::of_site(site)));
+    let rows = sites.into_iter().map(|(loss, site)| {
+        vec![
+            Cell::text(&site.name),
+            verdict_status(LossVerdict::of_site(site)),
+            Cell::Link("nodes", &loss.name),
+            Cell::Message((&site.summary).into()),
+        ]
+    });
+    let columns = ["Site", "Result", "Without", "What visitors see"];
+    table(
+        view,
+        "Sites",
+        &columns,
+        "No loss interrupts a site.",
+        rows.collect(),
+    )
+}
+
+fn verdicts_table(view: &View<'_>, losses: &[v1::HostLoss]) -> Markup {
+    let rows = losses.iter().map(|loss| {
+        vec![
+            Cell::Link("nodes", &loss.name),
+            verdict_status(LossVerdict::of(loss)),
+        ]
+    });
+    table(
+        view,
+        "Nodes",
+        &["Without", "Result"],
+        "No node is up.",
+        rows.collect(),
+    )
+}
+
+fn effects_table(view: &View<'_>, losses: &[v1::HostLoss]) -> Markup {
+    let mut effects: Vec<_> = losses
+        .iter()
+        .flat_map(|loss| loss.effects.iter().map(move |effect| (loss, effect)))
+        .collect();
+    effects.sort_by_key(|(_, effect)| (effect.may_stop, Reverse(effect.outcome)));
+    let rows = effects.into_iter().map(|(loss, effect)| {
+        vec![
+            match (effect.service.as_str(), effect.volume.as_str()) {
+                ("", "") if effect.stack.is_some() => Cell::Link("stacks", effect.stack()),
+                ("", "") => Cell::text("cluster"),
+                ("", volume) => Cell::Link("volumes", volume),
+                (service, _) => Cell::Link("services", service),
+            },
+            Cell::status(outcome(effect)),
+            Cell::Link("nodes", &loss.name),
+            Cell::Message((&effect.summary).into()),
+            Cell::Message((&effect.next_step).into()),
+        ]
+    });
+    let columns = ["Name", "Outcome", "Without", "Reason", "Next step"];
+    table(
+        view,
+        "Effects",
+        &columns,
+        "No loss affects a service.",
+        rows.collect(),
+    )
+}
+
 pub(super) fn result(view: &View<'_>) -> Markup {
     let losses = view.load(
         v1::CheckClusterRequest::default(),
@@ -44,33 +123,11 @@ pub(super) fn result(view: &View<'_>) -> Markup {
         },
     );
     let body = losses.show(|losses| {
-        let verdicts = losses.iter().map(|loss| {
-            let verdict = LossVerdict::of(loss);
-            let tone = if verdict == LossVerdict::Survives { Tone::Good } else { Tone::Bad };
-            vec![Cell::Link("nodes", &loss.name), Cell::status((tone, verdict.as_str()))]
-        });
-        let effects = losses.iter().flat_map(|loss| loss.effects.iter().map(move |one| (loss, one)));
-let mut effects: Vec<_> = effects.into_iter().collect();
-        effects.sort_by_key(|(_, effect)| (effect.may_stop, Reverse(effect.outcome)));
-        let effects = effects.into_iter().map(|(loss, effect)| {
-            vec![
-                match (effect.service.as_str(), effect.volume.as_str()) {
-                    ("", "") if effect.stack.is_some() => Cell::Link("stacks", effect.stack()),
-                    ("", "") => Cell::text("cluster"),
-                    ("", volume) => Cell::Link("volumes", volume),
-                    (service, _) => Cell::Link("services", service),
-                },
-                Cell::status(outcome(effect)),
-                Cell::Link("nodes", &loss.name),
-                Cell::Message((&effect.summary).into()),
-                Cell::Message((&effect.next_step).into()),
-            ]
-        });
-        let columns = ["Name", "Outcome", "Without", "Reason", "Next step"];
         html! {
             h2 { (parts::sentence(&summary(losses, "node"))) }
-            (table(view, "Nodes", &["Without", "The cluster"], "No node is up.", verdicts.collect()))
-            (table(view, "Effects", &columns, "No loss affects a service.", effects.collect()))
+            (sites_table(view, losses))
+            (verdicts_table(view, losses))
+            (effects_table(view, losses))
         }
     });
     let subtitle = "What the loss of each node would do, from `muster cluster check`. It lags by up to a minute.";
