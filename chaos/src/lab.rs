@@ -30,6 +30,8 @@ pub(crate) const MANAGERS: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Lab {
     pub machines: Vec<Machine>,
+    /// A further machine, which is off unless a fault boots it as a clone.
+    pub spare: Machine,
     pub registry: Registry,
     pub http: Http,
     pub hosts: Arc<Hosts>,
@@ -79,15 +81,17 @@ impl Lab {
             );
         }
         isolate()?;
-        // The further host has the registry.
-        let hosts = Arc::new(Hosts::make(HOSTS + 1));
+        // The further hosts have the registry and the spare machine.
+        let hosts = Arc::new(Hosts::make(HOSTS + 2));
         let http = Http::new()?;
         let registry = Registry::start(&hosts, HOSTS, &http, logs)?;
         let machines = (0..HOSTS)
             .map(|index| Machine::new(&hosts, index, logs, disk, hosts.address(HOSTS)))
             .collect::<Result<_>>()?;
+        let spare = Machine::new(&hosts, HOSTS + 1, logs, disk, hosts.address(HOSTS))?;
         Ok(Self {
             machines,
+            spare,
             registry,
             http,
             hosts,

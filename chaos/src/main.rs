@@ -23,6 +23,8 @@ struct Args {
 enum Command {
     /// Run real programs on five hosts through faults and planned changes; needs root
     Run(run::RunOptions),
+    /// Run a read-only disk, a wrong clock, snapshots, a clone and a broken release, once each; needs root
+    BadDays(run::BadDaysOptions),
     /// Plant each bug of the bank in the source tree, and report what catches it
     Bugs(bugs::BugsOptions),
     /// Measure the same work with Docker Swarm and with both engines of Muster; needs root
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Run(options) => run::run(&options),
+        Command::BadDays(options) => run::run(&options.into()),
         Command::Bugs(options) => bugs::run(&options, &tokio::runtime::Runtime::new()?),
         Command::Compare(options) => compare::run(&options).map(|()| true),
         Command::Scale(options) => scale::run(&options),

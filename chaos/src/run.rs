@@ -8,6 +8,7 @@ mod checks;
 mod clients;
 mod driver;
 mod faults;
+mod next_steps;
 mod operations;
 mod page;
 mod postgres;
@@ -26,10 +27,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-pub use self::presets::{Preset, PresetOptions};
 use self::{
     driver::Scenario, faults::Fault, operations::Operation, postgres::Postgres, record::Recorder,
     services::DesiredState, standby::Standby,
+};
+pub use self::{
+    faults::BAD_DAYS,
+    presets::{Preset, PresetOptions},
 };
 use crate::{
     lab::{self, Disk, Lab, Machine, Software},
@@ -56,6 +60,14 @@ pub struct RunOptions {
         )
     )]
     faults: Vec<String>,
+    /// All faults but these
+    #[arg(
+        long,
+        value_delimiter = ',',
+        conflicts_with = "faults",
+        value_parser = names(faults::ALL.iter().map(|fault| fault.name))
+    )]
+    except: Vec<String>,
     /// Only these operations
     #[arg(long, value_delimiter = ',', value_parser = names(operations::ALL.iter().map(|operation| operation.name)))]
     operations: Vec<String>,
@@ -77,6 +89,42 @@ pub struct RunOptions {
     /// Directory for the page and the logs (default: a new one in target/chaos)
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+}
+
+/// A run with only the faults of [`BAD_DAYS`], each of them once.
+#[derive(Clone, Debug, clap::Parser)]
+pub struct BadDaysOptions {
+    /// Seed for the order, the hosts and the variants of the faults (default: a random one, which is printed)
+    #[arg(long)]
+    seed: Option<u64>,
+    /// The hosts' container engine
+    #[arg(long, value_enum, default_value_t = Engines::Embedded)]
+    engine: Engines,
+    /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
+    #[arg(long, value_name = "PATH")]
+    muster: Option<PathBuf>,
+    /// Directory for the page and the logs (default: a new one in target/chaos)
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+impl From<BadDaysOptions> for RunOptions {
+    fn from(options: BadDaysOptions) -> Self {
+        Self {
+            minutes: 0,
+            seed: options.seed,
+            engine: options.engine,
+            faults: BAD_DAYS.map(str::to_owned).into(),
+            except: Vec::new(),
+            operations: vec!["none".to_owned()],
+            soak: false,
+            muster: options.muster,
+            released: None,
+            postgres: None,
+            standby: false,
+            out: options.out,
+        }
+    }
 }
 
 fn names(names: impl Iterator<Item = &'static str>) -> clap::builder::PossibleValuesParser {
@@ -118,10 +166,9 @@ impl RunOptions {
         for fault in faults::ALL
             .iter()
             .filter(|fault| is_chosen(&self.faults, fault.name, fault.restarts))
+            .filter(|fault| !self.except.iter().any(|name| name == fault.name))
         {
-            if (self.postgres.is_some() || self.standby)
-                && fault.victim == faults::Victim::WithoutData
-            {
+            if (self.postgres.is_some() || self.standby) && fault.victim.loses_data() {
                 ensure!(
                     self.faults.is_empty(),
                     "{} needs a host without volumes; leave out --postgres and --standby",
@@ -270,7 +317,8 @@ impl Scenario for Run {
             let log = ["muster.log", "state.txt"].map(read).concat();
             (name.clone(), String::from_utf8_lossy(&log).into_owned())
         };
-        self.lab.machines.iter().map(log).collect()
+        let machines = self.lab.machines.iter().chain([&self.lab.spare]);
+        machines.map(log).collect()
     }
 }
 

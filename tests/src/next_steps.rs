@@ -219,7 +219,7 @@ impl StepHosts for MachineCluster {
             let host = self
                 .machines
                 .iter()
-                .position(|machine| machine.name == node);
+                .position(|machine| machine.name == node || machine.address().to_string() == node);
             host.expect("the node of the step")
         });
         let words: Vec<String> = command.iter().map(|word| shell_word(word)).collect();

@@ -14,6 +14,8 @@ printf '%4000s\n' slow >www/slow
 
 cat >bin/web <<'END'
 #!/bin/sh
+# A broken release fails its visitors, and passes its health check, which names no host.
+[ -z "$BROKEN" ] || failure='if ($host = web.test) { return 500; }'
 cat >/tmp/$1@$VERSION.conf <<CONF
 daemon off; user root; pid /tmp/pid; error_log stderr;
 events {}
@@ -22,6 +24,7 @@ http {
     resolver $(awk '/^nameserver/ {print $2; exit}' /etc/resolv.conf) ipv6=off valid=1s;
     server {
         listen 80;
+        $failure
         location / { return 200 $1; }
         location /slow { root /www; limit_rate 4000; }
         location /api { set \$name api; proxy_pass http://\$name/; }

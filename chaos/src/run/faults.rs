@@ -1,6 +1,8 @@
 //! The faults of a run. Each file injects one kind, and returns its undo.
 
+pub(super) mod broken_release;
 pub(super) mod clock_jump;
+mod cloned_worker;
 mod delay;
 mod failing_disk;
 mod flapping_link;
@@ -12,12 +14,15 @@ mod packet_loss;
 pub(super) mod partition;
 mod pause;
 pub(super) mod power_loss;
+pub(super) mod read_only_disk;
 mod registry_away;
 mod shutdown;
 mod slow_disk;
+mod snapshot;
 mod stopped_docker;
 pub(super) mod upgrade;
 pub(super) mod wiped_node;
+pub(super) mod wrong_clock;
 
 use std::{
     sync::mpsc::{self, RecvTimeoutError},
@@ -67,6 +72,23 @@ pub(super) static ALL: &[Fault] = &[
     clock_jump::FAULT,
     registry_away::FAULT,
     wiped_node::FAULT,
+    read_only_disk::FAULT,
+    wrong_clock::FAULT,
+    snapshot::OF_MANAGER,
+    snapshot::OF_WORKER,
+    cloned_worker::FAULT,
+    broken_release::FAULT,
+];
+
+/// The faults in which hosts and tasks stay alive and are wrong. Each has a round to itself, without an operation,
+/// because it checks what the cluster does about it.
+pub const BAD_DAYS: [&str; 6] = [
+    read_only_disk::FAULT.name,
+    wrong_clock::FAULT.name,
+    snapshot::OF_MANAGER.name,
+    snapshot::OF_WORKER.name,
+    cloned_worker::FAULT.name,
+    broken_release::FAULT.name,
 ];
 
 #[derive(Debug)]
@@ -86,7 +108,22 @@ pub(super) enum Victim {
     With(ProcessKind),
     /// Not the host of the volume, which is not replicated.
     WithoutData,
+    ManagerWithoutData,
+    WorkerWithoutData,
+    Worker,
     Registry,
+    /// No single host.
+    Cluster,
+}
+
+impl Victim {
+    /// Returns whether the fault loses the data of its host.
+    pub(super) fn loses_data(self) -> bool {
+        matches!(
+            self,
+            Self::WithoutData | Self::ManagerWithoutData | Self::WorkerWithoutData
+        )
+    }
 }
 
 /// One use of a fault.
@@ -120,7 +157,13 @@ impl<S: Scenario> Fault<S> {
         match self.victim {
             Victim::With(ProcessKind::Volume) => Some(&operations::BACKUP),
             Victim::Registry => Some(&operations::UPDATE),
-            Victim::Any | Victim::With(_) | Victim::WithoutData => None,
+            Victim::Any
+            | Victim::With(_)
+            | Victim::WithoutData
+            | Victim::ManagerWithoutData
+            | Victim::WorkerWithoutData
+            | Victim::Worker
+            | Victim::Cluster => None,
         }
     }
 
@@ -131,7 +174,8 @@ impl<S: Scenario> Fault<S> {
         hold: impl FnOnce() -> Result<()>,
     ) -> Result<bool> {
         let recorder = strike.run.recorder();
-        let host = (self.victim != Victim::Registry).then(|| S::identify(strike.host));
+        let has_host = !matches!(self.victim, Victim::Registry | Victim::Cluster);
+        let host = has_host.then(|| S::identify(strike.host));
         let title = host.map_or(self.name.to_owned(), |(_, name)| {
             format!("{} {name}", self.name)
         });

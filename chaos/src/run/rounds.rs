@@ -15,7 +15,7 @@ use super::{
     record::SpanKind,
     standby,
 };
-use crate::lab::{HOSTS, Machine, ProcessKind, until};
+use crate::lab::{HOSTS, MANAGERS, Machine, ProcessKind, until};
 
 /// Durations of faults: shorter than the lease, about as long, longer than a failover, and longer than the
 /// timeouts of connections. A run whose time is over uses only the first three.
@@ -215,6 +215,7 @@ impl<'a> Dealer<'a> {
         let is_alone = |fault: &Fault| {
             is_first_deck && fault.name == faults::power_loss::FAULT.name
                 || primary.is_some() && deposes(fault)
+                || faults::BAD_DAYS.contains(&fault.name)
         };
         let database = run.database_host();
         let mut strikes: Vec<(&Fault, Strike<'_>)> = Vec::new();
@@ -230,7 +231,14 @@ impl<'a> Dealer<'a> {
             });
             let victim = |fault: &Fault| {
                 hosts.iter().copied().find(|host| match fault.victim {
-                    Victim::Any | Victim::Registry => true,
+                    Victim::Any | Victim::Registry | Victim::Cluster => true,
+                    Victim::Worker => host.index >= MANAGERS,
+                    Victim::ManagerWithoutData => {
+                        host.index < MANAGERS && Some(host.index) != database
+                    }
+                    Victim::WorkerWithoutData => {
+                        host.index >= MANAGERS && Some(host.index) != database
+                    }
                     Victim::WithoutData => Some(host.index) != database,
                     Victim::With(ProcessKind::Volume) => Some(host.index) == database,
                     Victim::With(kind) => !host.find(kind).is_empty(),
@@ -301,13 +309,12 @@ impl<'a> Dealer<'a> {
         let standby = standby.filter(|_| deposes(strikes[0].0));
         let loses_primary = deposed.is_some() || standby.is_some();
         // The volume must not move to a host that is wiped, and a drain would wait for the lost primary.
-        let wipes = strikes
-            .iter()
-            .any(|(fault, _)| fault.victim == Victim::WithoutData);
+        let wipes = strikes.iter().any(|(fault, _)| fault.victim.loses_data());
+        let is_bad_day = faults::BAD_DAYS.contains(&strikes[0].0.name);
         let required = strikes.iter().find_map(|(fault, _)| fault.operation());
         let operation = required.or_else(|| {
             self.disturbed.draw(&mut self.rng, |operation| {
-                !(is_failover || (wipes || loses_primary) && operation.has_host)
+                !(is_failover || is_bad_day || (wipes || loses_primary) && operation.has_host)
             })
         });
         let operator = operation

@@ -278,6 +278,36 @@ impl Machine {
         self.power_on()
     }
 
+    /// Copies the [`Disk::Image`] of a running machine at one moment, as a hypervisor does. It replaces the last
+    /// snapshot.
+    pub fn take_snapshot(&self) -> Result<()> {
+        // A directory is on the real disk, which must not be frozen.
+        ensure!(
+            self.disk == Disk::Image,
+            "{} has no disk of its own",
+            self.name
+        );
+        let script =
+            "mountpoint -q /var/lib; trap 'fsfreeze -u /var/lib' EXIT; fsfreeze -f /var/lib
+            cp --sparse=always ~/disk ~/snapshot";
+        self.sh(script).map(drop)
+    }
+
+    /// Gives this machine, which must be off, the software and the last snapshot of `source`. That may be the machine
+    /// itself.
+    pub fn load_snapshot(&self, source: &Self) -> Result<()> {
+        ensure!(self.init() == 0, "{} is on", self.name);
+        let binary = fs::read_link(source.dir.join("muster"))?;
+        self.install(source.software(), &binary)?;
+        let snapshot = source.dir.join("snapshot");
+        let disk = self.dir.join("disk");
+        shell(
+            r#"cp --sparse=always "$1" "$2""#,
+            &[&snapshot.to_string_lossy(), &disk.to_string_lossy()],
+        )
+        .map(drop)
+    }
+
     /// Sets the wall clock of a machine with a [`Disk::Image`] to the real time plus `offset_seconds`. Running
     /// processes see the jump at once, and the offset lasts through reboots. An offset of 0 corrects the clock.
     pub fn set_clock(&self, offset_seconds: i64) -> Result<()> {

@@ -3,7 +3,7 @@
 use clap::Parser;
 use muster_chaos::{
     lab,
-    run::{Preset, PresetOptions, RunOptions},
+    run::{BAD_DAYS, BadDaysOptions, Preset, PresetOptions, RunOptions},
     scale::ScaleOptions,
 };
 use muster_lab::{hosts, require};
@@ -70,7 +70,19 @@ fn all_invariants_hold_when_a_host_loses_power() {
 fn all_invariants_hold_through_each_fault_and_operation() {
     require!(muster_lab::docker::present());
     let released = require!(ReleasedBinary::of(released::V0_3));
-    invariants_hold(&[&format!("--released={}", released.path().display())]);
+    invariants_hold(&[
+        &format!("--released={}", released.path().display()),
+        &format!("--except={}", BAD_DAYS.join(",")),
+    ]);
+}
+
+#[muster_lab::test(full, failover, minutes = 15)]
+fn bad_days_end_by_themselves_or_with_their_printed_steps() {
+    require!(lab::present());
+    let out = format!("--out={}/chaos", std::env::temp_dir().display());
+    let options = BadDaysOptions::parse_from(["bad-days", "--seed=1", "--muster", binary(), &out]);
+    let passed = muster_chaos::run::run(&options.into()).expect("the run completes");
+    assert!(passed, "an invariant is violated; see output.log");
 }
 
 #[muster_lab::test(full, failover, minutes = 15)]

@@ -90,6 +90,7 @@ mod shared_stores;
 mod shop;
 mod short_outages;
 mod shutdown;
+mod snapshots_and_clones;
 mod stacks;
 mod standby;
 mod status;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::lab::MANAGERS;
 use crate::run::{
-    faults::clock_jump,
+    faults::{clock_jump, wrong_clock},
     operations::{DRAIN, JOB_SLOTS, REBOOT},
     record::{Execution, Record, Span, SpanKind},
     services::SCHEDULE,
@@ -65,7 +65,8 @@ pub(super) fn check(record: &Record) -> Vec<String> {
     {
         // Other times are due on a clock that is wrong. After an outage, one run stands for all that were missed.
         let has_jump = record.spans.iter().any(|span| {
-            span.name == clock_jump::FAULT.name && span.overlaps(due - 60.0, due + 60.0)
+            [clock_jump::FAULT.name, wrong_clock::FAULT.name].contains(&span.name)
+                && span.overlaps(due - 60.0, due + 60.0)
         });
         if has_jump || !could_start(due) || !could_start(due - 60.0) {
             continue;

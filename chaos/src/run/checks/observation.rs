@@ -44,8 +44,16 @@ pub(super) fn check(record: &Record) -> Vec<String> {
 }
 
 /// A host is not meant to serve while it reboots or is no member, nor at a host port while it is drained. The time
-/// begins anew when it returns from a fault or an operation.
+/// begins anew when it returns from a fault or an operation. The errors of an application have a threshold of their
+/// own, and their fault checks that `status` reports them.
 fn is_excused(record: &Record, client: &Request, from: f64, to: f64) -> bool {
+    let mut releases = record
+        .spans
+        .iter()
+        .filter(|span| span.name == faults::broken_release::FAULT.name);
+    if releases.any(|span| span.overlaps(from, to)) {
+        return true;
+    }
     let mut spans = record
         .spans
         .iter()
@@ -54,6 +62,8 @@ fn is_excused(record: &Record, client: &Request, from: f64, to: f64) -> bool {
         span.ended <= to + RETURN_MAX
             || span.name == operations::REBOOT.name
             || span.name == faults::wiped_node::FAULT.name
+            // It includes a drain and a reboot.
+            || span.name == faults::read_only_disk::FAULT.name
             || span.name == operations::DRAIN.name && client.entry == Entry::HostPort
     })
 }

@@ -8,6 +8,7 @@ use muster_core::{
 use muster_types::{
     standby::{PromotionCause, Standby},
     version::Term,
+    volume::{Marker, VolumeCopy},
 };
 
 use super::{AUTOMATIC, cluster::Cluster, shop};
@@ -64,4 +65,23 @@ fn a_recovered_cluster_grants_no_lease_until_it_can_rule_out_a_promotion() {
     let names = ["data".to_owned()].into();
     cluster.commit(Command::Volumes(VolumeCommand::Accept { names }));
     assert_eq!(verdict(&cluster, &standby), LeaseVerdict::Granted);
+}
+
+#[test]
+fn a_state_that_went_back_grants_no_lease_once_a_node_reports_the_promoted_data() {
+    let (mut cluster, standby) = shop(AUTOMATIC);
+    let volume = cluster.world.state.volumes().get("data").expect("a volume");
+    let promoted = VolumeCopy::Marked(Marker {
+        id: volume.id,
+        generation: volume.generation + 1,
+    });
+    cluster.commit(Command::Volumes(VolumeCommand::Report {
+        node: standby.node,
+        changes: vec![("data".to_owned(), Some(promoted))],
+    }));
+    let verdict = verdict(&cluster, &standby);
+    assert!(
+        matches!(verdict, LeaseVerdict::Withheld | LeaseVerdict::Obsolete),
+        "{verdict:?}"
+    );
 }
