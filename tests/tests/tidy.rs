@@ -283,6 +283,7 @@ const CORE_LAYERS: &[&str] = &[
     "images",
     "cluster::access",
     "routing",
+    "stacks::dependencies",
     "cluster::keys",
     "assign",
     "plan",

@@ -95,7 +95,7 @@ const FILE: &str = "
 x-app: &app {image: 'app:1', restart: always, deploy: {update_config: {monitor: 1ms}}}
 services:
   web: {<<: *app, depends_on: {migrate: {condition: service_completed_successfully}}}
-  www: {<<: *app, depends_on: [web]}
+  www: {<<: *app, depends_on: [web], x-muster: {routes: ['shop.test:80']}}
   migrate: {image: 'app:1', command: 'sleep 0', depends_on: [db], deploy: {mode: replicated-job}}
   db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
 volumes: {db: }
@@ -109,7 +109,10 @@ fn the_check_names_each_gap_until_it_is_closed() {
     laptop.write("compose.yml", FILE);
     laptop.add_token("other", "--role viewer --stack other");
     let said = laptop.ok("admin cluster update --backups optional; admin up -p shop 2>&1");
-    assert!(said.contains("would then stop service shop_db;"), "{said}");
+    assert!(
+        said.contains("would then stop service shop_db, and take shop.test offline;"),
+        "{said}"
+    );
     let says = |words: &str| {
         laptop.until(&format!(
             "! admin cluster check >said; grep -F '{words}' said || ! cat said"
@@ -119,7 +122,12 @@ fn the_check_names_each_gap_until_it_is_closed() {
     says("volume shop_db is unavailable: it has no backup");
     says("service shop_web is impaired");
     says("service shop_www is impaired");
-    laptop.fails("admin cluster check", "would cause an outage");
+    says("shop.test is offline until the host returns; no backup of volume shop_db");
+    let said = laptop.fails(
+        "admin cluster check",
+        "`x-muster.standby.max_loss` in the file of stack shop",
+    );
+    assert!(!said.contains("may_stop"), "{said}");
     laptop.fails(
         "admin cluster check --by node.labels.typo",
         "no node has node.labels.typo",
@@ -144,6 +152,11 @@ fn the_check_names_each_gap_until_it_is_closed() {
         said.contains("store local is a directory of the same host")
             && said.contains("restart elsewhere: shop_web"),
         "{said}"
+    );
+    let verdict = laptop.ok("{ admin status || true; } | tail -1");
+    assert!(
+        verdict.contains("shop.test is offline until the host returns, as may_stop allows"),
+        "{verdict}"
     );
 
     laptop.ok("admin backup-store rm --accept fewer-backups local

@@ -55,6 +55,7 @@ mod interrupted_operations;
 mod ipv6;
 mod jobs;
 mod keys;
+mod listings;
 mod locked;
 mod log_sink;
 mod logs;

@@ -90,6 +90,8 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
     for (line, offered) in [
         ("service logs -f sh", "shop_web"),
         ("--context=prod stack ps ", "shop"),
+        ("stack logs shop ", "web"),
+        ("volume restore shop_data --from ", "latest"),
         ("volume rm x ", "shop_data"),
         ("--context p", "prod"),
         ("dashb", "dashboard"),

@@ -84,6 +84,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     if matches!(args.format, Format::Table) && checked.nodes > 0 {
         context.out.flush()?;
+        // The line only informs, so a leader that has just failed does not fail the command.
+        let nodes = daemon.nodes().await.unwrap_or_default();
+        if let Some(line) = super::node::ls::upgrade_line(&nodes) {
+            context.out.line(line)?;
+        }
         let line = super::cluster::check::status_line(&daemon).await;
         context.out.line(line)?;
     }

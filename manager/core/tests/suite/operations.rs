@@ -545,6 +545,23 @@ fn a_volume_returns_from_a_target_that_rejects_its_task_unless_one_has_run_there
 }
 
 #[test]
+fn the_check_says_how_old_the_backup_is_that_brings_a_site_back() {
+    let mut lab = Lab::new(&["port=80"], &[("store", "nas"), ("schedule", "* * * * *")]);
+    add_store(&mut lab.world);
+    lab.run(70);
+    let query = muster_core::cluster::host_loss::LossQuery {
+        voters: (1..=3).map(|node| (node_id(node), true)).collect(),
+        ..Default::default()
+    };
+    let losses = muster_core::cluster::host_loss::check(view(&lab.world), &query);
+    let later = lab.world.now + Duration::from_hours(9);
+    assert_eq!(
+        losses[0].sites[0].describe(later),
+        "db is offline until you restore; backup 9 hours old"
+    );
+}
+
+#[test]
 fn an_inherited_store_gets_no_scheduled_backup_until_the_decision_and_then_the_missed_one() {
     let mut lab = Lab::new(&[], &[("store", "nas"), ("schedule", "* * * * *")]);
     add_store(&mut lab.world);

@@ -9,6 +9,7 @@ mod peers;
 mod rollbacks;
 mod routes;
 mod selection;
+mod sites;
 mod standbys;
 mod stopped;
 mod writers;

@@ -221,7 +221,7 @@ fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
     let cases = [
         (Outcome::Fewer.into(), false, "survives", 0),
         (Outcome::Stops.into(), false, "fails", 1),
-        (Outcome::Stops.into(), true, "survives", 0),
+        (Outcome::Stops.into(), true, "accepted", 0),
         (Outcome::Unknown.into(), false, "unknown", 1),
         (99, false, "unknown", 1),
     ];
@@ -236,6 +236,7 @@ fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
             name: "host1".to_owned(),
             nodes: vec!["host1".to_owned()],
             effects,
+            sites: Vec::new(),
         }];
         let said = |line| {
             let losses = losses.clone();
@@ -267,4 +268,62 @@ fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
         );
         assert!(status.ends_with("exit code 0\n"), "{status}");
     }
+}
+
+#[test]
+fn the_last_line_says_what_the_visitors_of_a_site_would_see() {
+    let loss = |node: &str, may_stop, summary: &str| v1::HostLoss {
+        name: node.to_owned(),
+        nodes: vec![node.to_owned()],
+        effects: Vec::new(),
+        sites: vec![v1::SiteLoss {
+            outcome: v1::loss_effect::Outcome::Stops.into(),
+            may_stop,
+            summary: summary.to_owned(),
+            ..Default::default()
+        }],
+    };
+    let accepted = loss("host1", true, "wiki.test is offline, as may_stop allows");
+    let shop = loss("host2", false, "shop.test is offline");
+    let blog = loss("host3", false, "blog.test is offline");
+    for (losses, expected) in [
+        (
+            vec![accepted.clone()],
+            "without host1, wiki.test is offline, as may_stop allows",
+        ),
+        (
+            vec![accepted, shop, blog],
+            "without host2, shop.test is offline; the loss of host3 would cause an outage too; see `muster cluster \
+             check`",
+        ),
+    ] {
+        let state = DaemonState {
+            losses,
+            ..with(&[])
+        };
+        assert_eq!(run(state, "status").stdout.lines().last(), Some(expected));
+    }
+}
+
+#[test]
+fn during_an_upgrade_the_nodes_are_listed_with_their_versions() {
+    let mut state = with(&[]);
+    let first = crate::testing::objects::node("d1", "host1");
+    let mut upgraded = crate::testing::objects::node("d2", "upgraded");
+    let description = upgraded.description.as_mut().expect("a description");
+    description.muster_version = "0.2.0".to_owned();
+    state.nodes = vec![first];
+    assert!(!run(state.clone(), "node ls").stdout.contains("VERSION"));
+
+    state.nodes.push(upgraded);
+    let listed = run(state.clone(), "node ls").stdout;
+    assert!(
+        listed.contains("VERSION") && listed.contains("0.2.0"),
+        "{listed}"
+    );
+    let status = run(state, "status").stdout;
+    assert!(
+        status.contains("an upgrade is in progress: 0.1.0 on host1; 0.2.0 on upgraded\n"),
+        "{status}"
+    );
 }

@@ -151,7 +151,7 @@ pub(super) fn next_step(cause: &LossCause, subject: GapSubject<'_>) -> Option<Ne
             muster("volume backup --store STORE").arg(name),
         )
         .into(),
-        LossCause::NoStandby(Some(gap)) => as_in_status(gap),
+        LossCause::NoStandby(Some(gap)) => gap.next_step(subject.stack),
         LossCause::NoFailover(gap) => for_no_failover(gap, name),
         LossCause::StandbyLost(_) => Step::read(
             "keep backups in a store outside of these nodes; see",
@@ -189,10 +189,6 @@ pub(super) fn for_volume(volume: &str, subject: GapSubject<'_>) -> NextStep {
     }
 }
 
-fn as_in_status(gap: &StandbyGap) -> NextStep {
-    Step::outside(gap.describe().1).into()
-}
-
 /// The steps of `muster status` promote the copy, and so do not fit while the primary is up.
 fn for_no_failover(gap: &StandbyGap, stack: &str) -> NextStep {
     match gap.obstacle {
@@ -220,7 +216,7 @@ fn for_no_failover(gap: &StandbyGap, stack: &str) -> NextStep {
         | StandbyObstacle::Slow
         | StandbyObstacle::StillServing
         | StandbyObstacle::Waiting(_)
-        | StandbyObstacle::Promoting => as_in_status(gap),
+        | StandbyObstacle::Promoting => gap.next_step(Some(stack)),
     }
 }
 

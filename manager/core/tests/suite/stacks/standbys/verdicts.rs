@@ -368,7 +368,8 @@ fn a_copy_without_max_loss_waits_for_a_user() {
     let (cluster, standby) = shop(MANUAL);
     let text = sentences(&cluster, &three_managers(), standby.primary);
     assert_has(&text, "service db stops: it waits for volume data");
-    assert_has(&text, "muster volume promote data");
+    assert_has(&text, "`x-muster.standby.max_loss`");
+    assert_has(&text, "muster volume promote --host-is-off data");
     assert!(
         !text.contains("no backup"),
         "the copy outlives the disk: {text}"
