@@ -25,7 +25,8 @@ Output format:
 
 In a template, {{.Field}} is the value of a field, {{.Spec.Name}} a field inside a field, {{json .}} the whole object as
 JSON and {{json .Field}} a field as JSON. \\t is a tab and \\n a new line. Other template functions are not supported.
-The error for an unknown field lists the fields that exist.";
+The error for an unknown field lists the fields that exist. In lists, a time, size or duration for people also has its
+value in a field that ends with Time, Bytes, Ms or Number, such as SizeBytes.";
 
 /// Returns the error for commands that show only one object.
 #[must_use]
