@@ -10,6 +10,7 @@ use muster_types::{
     assignment::{Assignment, IngressService},
     id::{NetworkId, NodeId, ServiceId, TaskId},
     network::{NetworkService, NodeNetwork},
+    task_state::TaskState,
 };
 
 use super::views::IngressView;
@@ -30,6 +31,8 @@ pub(super) struct Delta {
     pub(super) complete: bool,
     pub(super) assign: Vec<Assignment>,
     pub(super) forget: Vec<TaskId>,
+    /// In a complete message, the tasks that the state counts as running.
+    pub(super) running: Vec<TaskId>,
     pub(super) ingress: Vec<Arc<IngressService>>,
     pub(super) ingress_gone: Vec<ServiceId>,
     pub(super) networks: Vec<NodeNetwork>,
@@ -89,6 +92,7 @@ impl View {
             complete: false,
             assign,
             forget,
+            running: Vec::new(),
             ingress,
             ingress_gone,
             networks,
@@ -98,6 +102,15 @@ impl View {
         };
         (delta != Delta::default()).then_some(delta)
     }
+}
+
+/// Returns the node's tasks that the state counts as running.
+pub(super) fn running_tasks(state: &State, node: NodeId) -> Vec<TaskId> {
+    state
+        .tasks_of_node(node)
+        .filter(|task| task.status.state == TaskState::Running)
+        .map(|task| task.id)
+        .collect()
 }
 
 /// Returns the new and changed values, and the keys that are gone.

@@ -119,6 +119,7 @@ fn on_the_wire(delta: &Delta) -> Assignments {
         complete: delta.complete,
         assign: delta.assign.iter().map(Into::into).collect(),
         forget: delta.forget.iter().map(ToString::to_string).collect(),
+        running: delta.running.iter().map(ToString::to_string).collect(),
         ingress: delta
             .ingress
             .iter()

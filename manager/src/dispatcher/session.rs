@@ -51,7 +51,7 @@ use tonic::Status;
 use tracing::{debug, info};
 
 use super::{
-    diff::View,
+    diff::{self, View},
     hello,
     log_streams::{LogStreams, Request},
     outbox::Outbox,
@@ -512,7 +512,10 @@ impl Session {
                 .put_routes(&before.unwrap_or_default().delta_to(&routes));
         }
         let mut delta = match &self.sent {
-            None => Some(next.whole()),
+            None => Some(diff::Delta {
+                running: self.replica.read(|state| diff::running_tasks(state, node)),
+                ..next.whole()
+            }),
             Some(sent) => sent.delta_to(&next),
         };
         self.sent = Some(next);

@@ -22,6 +22,8 @@ pub(crate) struct Agent {
     pub(crate) assigned: BTreeMap<String, v1::Assignment>,
     pub(crate) ingress: BTreeMap<String, v1::IngressService>,
     pub(crate) forgotten: Vec<String>,
+    /// The tasks that the complete set counts as running.
+    pub(crate) running: Vec<String>,
     pub(crate) reports_acked: u64,
     pub(crate) heartbeats_acked: u64,
     /// Messages about logs, in order.
@@ -91,6 +93,7 @@ impl Agent {
             assigned: BTreeMap::new(),
             ingress: BTreeMap::new(),
             forgotten: Vec::new(),
+            running: Vec::new(),
             reports_acked: 0,
             heartbeats_acked: 0,
             log_requests: Vec::new(),
@@ -135,6 +138,7 @@ impl Agent {
     fn take(&mut self, changes: &v1::manager_message::Assignments) {
         if changes.complete {
             self.assigned.clear();
+            self.running.clone_from(&changes.running);
             self.ingress.clear();
         }
         self.assigned.extend(

@@ -251,6 +251,37 @@ async fn a_report_under_a_superseded_fence_is_settled_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_new_session_names_the_running_tasks_and_its_repeated_reports_count_only_if_they_differ()
+{
+    let mut bench = Bench::start().await;
+    let mut agent = Agent::connect(&bench).await;
+    bench
+        .create(&replicated("web", "app:1", 1))
+        .await
+        .expect("created");
+    agent
+        .receive_until("a task", |agent| agent.assigned.len() == 1)
+        .await;
+    let task = agent.assigned.values().next().expect("assigned").clone();
+    let running = report(&task, v1::TaskState::Running);
+    agent.report(vec![running.clone()]).await;
+
+    let mut agent = Agent::connect(&bench).await;
+    assert_eq!(agent.running, [task.task_id.as_str()]);
+    let mut hindered = running.clone();
+    hindered.status.as_mut().expect("a status").error = Some("hindered".to_owned());
+    // The second report equals the state, and still has to undo the first.
+    agent.report(vec![hindered, running]).await;
+    let id = task.task_id.parse().expect("an id");
+    let error = bench
+        .handle
+        .replica()
+        .read(|state| state.task(id).map(|task| task.status.error.clone()));
+    assert_eq!(error, Some(None));
+    bench.stop().await;
+}
+
+#[tokio::test]
 async fn every_message_of_reports_is_acknowledged_in_order() {
     const MESSAGES: u64 = 200;
     let bench = Bench::start().await;
