@@ -2,7 +2,7 @@
 //! It needs root, and the images that `tests/install full` builds.
 //!
 //! The machines' disks are directories, which are as fast as the real disk. All three share that disk and the CPUs, so
-//! the cost for a database includes the work of its standby.
+//! the cost for a database includes the work of its standby. `--standby-in-memory` takes the standby off that disk.
 
 use std::{
     fs,
@@ -55,6 +55,8 @@ const VOLUME: &str = "shop_data";
 const MEGABYTES_PER_SCALE: u64 = 15;
 /// Limit for filling a volume, and for its first copy.
 const FILL_MAX: Duration = Duration::from_secs(3_600);
+/// The machine that has the first standby copy.
+const STANDBY_HOST: usize = 2;
 /// The unit of CPU times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -99,6 +101,9 @@ pub(crate) struct StandbyOptions {
     /// The value of x-muster.standby
     #[arg(long, default_value = "{max_loss: 2m}")]
     settings: String,
+    /// Keep the standby's files in memory, so that its writes do not delay the primary's. Only for `cost`
+    #[arg(long)]
+    standby_in_memory: bool,
 }
 
 struct Bench<'a> {
@@ -112,6 +117,10 @@ pub(crate) fn run(binary: &str, options: &StandbyOptions) -> Result<()> {
     ledger::databases_present().map_err(anyhow::Error::msg)?;
     let binary = Path::new(binary);
     let has = |part| options.parts.contains(&part);
+    ensure!(
+        !options.standby_in_memory || options.parts == [Part::Cost],
+        "--standby-in-memory applies only to the part `cost`; name only that part"
+    );
     println!("standby: {}", options.settings);
     if has(Part::Cost) || has(Part::Absence) || has(Part::Cuts) {
         let bench = Bench::database(binary, options, options.megabytes)?;
@@ -159,7 +168,16 @@ impl<'a> Bench<'a> {
         compose: &'static str,
         image: &str,
     ) -> Result<Self> {
-        let cluster = MachineCluster::make(binary, 3, 1, Disk::Directory);
+        let cluster = MachineCluster::boot(binary, 3, Disk::Directory);
+        let standby = &cluster.machines[STANDBY_HOST];
+        if options.standby_in_memory {
+            standby.stop(ProcessKind::Daemon)?;
+            standby.sh("mount -t tmpfs -o mode=0700 tmpfs /var/lib/muster")?;
+            standby.start()?;
+        }
+        cluster.join(1, "worker");
+        cluster.join(STANDBY_HOST, "worker");
+        let update = format!("muster node update {}", standby.name);
         ledger::load_images(&cluster, &[image]);
         fs::copy(ledger::file("pages.py"), cluster.project().join("pages.py"))?;
         cluster.sh("muster cluster update --backups optional");
@@ -168,7 +186,9 @@ impl<'a> Bench<'a> {
             compose,
             options,
         };
+        bench.cluster.sh(&format!("{update} --availability pause"));
         bench.deploy("false")?;
+        bench.cluster.sh(&format!("{update} --availability active"));
         Ok(bench)
     }
 
@@ -376,8 +396,10 @@ impl<'a> Bench<'a> {
     fn throughput(&self) -> Result<f64> {
         // The checkpoint gives each run the same start.
         self.query("checkpoint")?;
+        // A first copy, or the removal of one, leaves writes behind that would count for this run.
+        self.cluster.sh("sync -f /var/lib");
         self.start_transactions(&format!("-T {}", self.options.seconds + 5));
-        let ages = self.sample_ages();
+        let ages = self.with_cpu_shares(|| self.sample_ages());
         let times = self.stop_transactions()?;
         self.print_load(&times, &ages);
         let (first, last) = times.first().zip(times.last()).context("no transaction")?;
@@ -415,21 +437,29 @@ impl<'a> Bench<'a> {
         ticks / TICKS_PER_SECOND
     }
 
-    fn idle(&self) -> Result<()> {
-        self.wait_copy()?;
+    /// Prints the CPU time that Muster takes on the primary and on the other worker during `work`.
+    fn with_cpu_shares<T>(&self, work: impl FnOnce() -> T) -> T {
         let primary = self.cluster.host_of(VOLUME);
-        let standby = ledger::copy_of(&self.cluster, VOLUME)
-            .context("no copy")?
-            .host;
+        let standby = if primary == STANDBY_HOST {
+            1
+        } else {
+            STANDBY_HOST
+        };
         let hosts = [("primary", primary), ("standby", standby)];
         let before = hosts.map(|(_, host)| self.cpu_seconds(host));
         let began = Instant::now();
-        // Reading the copy's age would make the daemon measure the volume's size.
-        thread::sleep(Duration::from_secs(self.options.seconds));
+        let result = work();
         for ((role, host), before) in hosts.into_iter().zip(before) {
             let share = (self.cpu_seconds(host) - before) / began.elapsed().as_secs_f64();
-            println!("  the idle {role}: {:.1} % of a core", 100.0 * share);
+            println!("  Muster on the {role}: {:.1} % of a core", 100.0 * share);
         }
+        result
+    }
+
+    fn idle(&self) -> Result<()> {
+        self.wait_copy()?;
+        // Reading the copy's age would make the daemon measure the volume's size.
+        self.with_cpu_shares(|| thread::sleep(Duration::from_secs(self.options.seconds)));
         let age = self.age().context("no copy")?;
         println!("  age of the copy: {age:.1} s");
         Ok(())
