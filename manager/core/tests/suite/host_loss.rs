@@ -10,7 +10,9 @@ use muster_core::{
     },
     command::{Command, VolumeCommand},
 };
-use muster_types::{observation::TrafficPath, placement::NodeField};
+use muster_types::{
+    id::TaskId, node::EngineHealth, observation::TrafficPath, placement::NodeField,
+};
 use proptest::prelude::*;
 
 use crate::{
@@ -208,6 +210,24 @@ fn a_move_to_an_unreachable_node_is_unknown() {
         });
         says(&mut cluster, &managers(3), expected);
     }
+}
+
+#[test]
+fn a_node_that_cannot_work_is_no_place_for_a_successor() {
+    let mut cluster = cluster("service create a avoid=n3");
+    says(&mut cluster, &managers(3), "service a restarts elsewhere");
+    cluster.world().report_host(2, |seen| {
+        seen.stalled_tasks = [TaskId::from_bits(999)].into();
+    });
+    says(
+        &mut cluster,
+        &managers(3),
+        "may fail: it moves to node n2, where another task makes no progress",
+    );
+    cluster.world().describe(node_id(2), |host| {
+        host.engine_health = EngineHealth::Unavailable("its disk is read-only".to_owned());
+    });
+    says(&mut cluster, &managers(3), "service a stops: no node fits");
 }
 
 #[test]

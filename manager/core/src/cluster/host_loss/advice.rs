@@ -124,7 +124,7 @@ pub(super) fn next_step(cause: &LossCause, subject: GapSubject<'_>) -> Option<Ne
             }
         },
         LossCause::Memory { .. } => Step::outside("add memory").or(add_node()),
-        LossCause::Strained { .. } | LossCause::Unreachable { .. } => {
+        LossCause::Strained { .. } | LossCause::Stalled { .. } | LossCause::Unreachable { .. } => {
             Step::read("solve that problem; see", muster("status")).into()
         }
         LossCause::PortAddress(_) => {

@@ -85,6 +85,10 @@ pub enum LossCause {
     Strained {
         node: String,
     },
+    /// A task on the node has missed the deadline of a step.
+    Stalled {
+        node: String,
+    },
     Unreachable {
         node: String,
         source: String,
@@ -323,6 +327,9 @@ impl LossCause {
             ),
             Self::Strained { node } => {
                 format!("it moves to node {node}, which is short of memory or disk space")
+            }
+            Self::Stalled { node } => {
+                format!("it moves to node {node}, where another task makes no progress")
             }
             Self::Unreachable { node, source } => {
                 format!("it needs node {node}, which node {source} cannot reach")

@@ -349,7 +349,7 @@ impl<'a> LossComparison<'a> {
         let doubts = targets.into_iter().flat_map(|node| {
             let of_node = verdicts
                 .entry(node)
-                .or_insert_with(|| self.memory_of(later, node))
+                .or_insert_with(|| self.memory_of(later, node).or_else(|| self.stall_on(node)))
                 .clone();
             of_node.into_iter().chain(
                 self.unverified(service, node)
@@ -490,6 +490,14 @@ impl<'a> LossComparison<'a> {
                 },
             )),
         }
+    }
+
+    /// The planner skips a node that says that it cannot work. One that only shows it still gets tasks.
+    fn stall_on(&self, id: NodeId) -> Option<Doubt> {
+        let observation = self.before.liveness.observation(id)?;
+        let node = volumes::node_name(self.before.state, id);
+        (!observation.stalled_tasks.is_empty())
+            .then_some((Outcome::Unknown, LossCause::Stalled { node }))
     }
 
     fn paths_to(&self, id: NodeId) -> Option<Doubt> {
