@@ -33,6 +33,8 @@ use crate::{
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Time for which a port without a listener gets no connection, because its server is probably starting.
 const CONNECT_AFTER: Duration = Duration::from_secs(2);
+/// Time in which the node of a predecessor that has just started reports it, and the leader passes that on.
+const UNDECIDED_MAX: Duration = Duration::from_secs(3);
 /// Maximum number of closed ports, and of other listeners, that are tried and reported. A range can have thousands.
 const PORTS_MAX: usize = 16;
 
@@ -241,13 +243,15 @@ fn missing(
     listeners: &TaskListeners,
     waited: Duration,
 ) -> BTreeSet<u16> {
-    if !awaited.are_required && waited >= START_MAX {
-        return BTreeSet::new();
+    let mut missing = BTreeSet::new();
+    if awaited.are_required || waited < START_MAX {
+        missing.extend(awaited.targets.iter().copied());
     }
-    let still_published = awaited.targets.intersection(published).copied();
-    still_published
-        .filter(|port| !listeners.open.contains(port))
-        .collect()
+    if waited < UNDECIDED_MAX {
+        missing.extend(awaited.undecided.iter().copied());
+    }
+    missing.retain(|port| published.contains(port) && !listeners.open.contains(port));
+    missing
 }
 
 /// A task in the network of its host has the loopback address, and its clients may use any address of the host.
@@ -281,15 +285,17 @@ mod tests {
             open: [443].into(),
             ..TaskListeners::default()
         };
-        // Port 22 is no longer published, and the predecessor did not listen at port 9000.
+        // Port 22 is no longer published, and nothing is known of the predecessor at port 9000.
         let published = BTreeSet::from([80, 443, 9000]);
         for (are_required, waited, expected) in [
             (true, START_MAX, vec![80]),
-            (false, Duration::ZERO, vec![80]),
+            (true, Duration::ZERO, vec![80, 9000]),
+            (false, UNDECIDED_MAX, vec![80]),
             (false, START_MAX, Vec::new()),
         ] {
             let awaited = AwaitedPorts {
                 targets: [22, 80, 443].into(),
+                undecided: [9000].into(),
                 are_required,
             };
             assert_eq!(

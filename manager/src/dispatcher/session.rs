@@ -45,7 +45,7 @@ use muster_types::{
 };
 use tokio::{
     sync::{OwnedMutexGuard, mpsc, watch},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
 use tonic::Status;
 use tracing::{debug, info};
@@ -69,6 +69,8 @@ use crate::{
 
 /// Debounce interval. Changes that follow one another faster reach a node together.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Time between two checks while a task has undecided ports. The reports that decide them change no state.
+const PORTS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum messages of one agent on their way to the log, plus acknowledgements on their way back.
 /// At the limit the session stops reading so that an agent that reports faster than the log
 /// accepts is slowed down by its own connection.
@@ -99,6 +101,8 @@ pub(super) struct Session {
     /// `None` until the agent has sent an observation.
     monitor: Option<monitor::NodeMonitor>,
     sent: Option<View>,
+    /// Set while a task has undecided ports.
+    ports_due: Option<Instant>,
     views: Arc<SharedViews>,
     /// Set while a check is due.
     turn: Option<BoxFuture<'static, OwnedMutexGuard<()>>>,
@@ -144,6 +148,7 @@ enum Event {
     Check(OwnedMutexGuard<()>),
     /// The set of nodes that are down or shutting down has changed.
     Down,
+    PortsDue,
     LogRequest(Request),
     LogAbandoned(v1::manager_message::Message),
     VolumeRequest(v1::VolumeRequest),
@@ -184,6 +189,7 @@ impl Session {
             unwritten: None,
             monitor: None,
             sent: None,
+            ports_due: None,
             views: dispatcher.views.clone(),
             turn: None,
             route_tables: dispatcher.route_tables.clone(),
@@ -260,6 +266,7 @@ impl Session {
                 Some(request) = self.beats.next() => Event::Backed(request),
                 Ok(()) = self.down.changed() => Event::Down,
                 Ok(()) = self.shutting_down.changed() => Event::Down,
+                Some(()) = OptionFuture::from(self.ports_due.map(sleep_until)) => Event::PortsDue,
                 () = self.debounce.changed(), if self.turn.is_none() && self.outbox.may_take_delta() => Event::Changed,
                 Some(turn) = OptionFuture::from(self.turn.as_mut()) => Event::Check(turn),
                 Some(request) = self.seated.log_requests.recv(), if self.outbox.may_take_log() => {
@@ -310,6 +317,10 @@ impl Session {
                     self.check()?;
                 }
                 Event::Down => self.debounce.wake(),
+                Event::PortsDue => {
+                    self.ports_due = None;
+                    self.debounce.wake();
+                }
                 Event::LogRequest(request) => {
                     self.logs
                         .handle_request(request)
@@ -485,7 +496,7 @@ impl Session {
                 let mut view = View::of(state, node, &down, &shutting_down, ingress);
                 for (task, assignment) in &mut view.assignments {
                     let awaited = assign::awaited_ports::of(state, *task, |predecessor| {
-                        self.seated.open_ports_of(predecessor)
+                        self.seated.listeners_of(predecessor)
                     });
                     assignment.awaited_ports = awaited.unwrap_or_default();
                 }
@@ -494,6 +505,11 @@ impl Session {
                 Some((view, orders, LeaseTiming::of(state), routes))
             })
             .ok_or_else(|| hello::not_a_member(node))?;
+        let has_undecided_ports = next
+            .assignments
+            .values()
+            .any(|one| !one.awaited_ports.undecided.is_empty());
+        self.ports_due = has_undecided_ports.then(|| Instant::now() + PORTS_INTERVAL);
         if timing != self.timing {
             return Err(Status::aborted(
                 "the heartbeat or the lease has changed; the next session begins with the new ones",

@@ -284,14 +284,12 @@ impl SessionGuard {
         seat.routes = Arc::new(report);
     }
 
-    /// Returns the published ports at which a task of any node listens, or did until a short time ago.
-    pub(super) fn open_ports_of(&self, task: &Task) -> BTreeSet<u16> {
+    /// Returns where a task of any node listens, or did until a short time ago.
+    pub(super) fn listeners_of(&self, task: &Task) -> TaskListeners {
         let table = self.sessions.table();
         let seat = task.node_id.and_then(|node| table.seats.get(&node));
         let listeners = seat.and_then(|seat| seat.routes.listeners.get(&task.id));
-        listeners
-            .map(|listeners| listeners.open.clone())
-            .unwrap_or_default()
+        listeners.cloned().unwrap_or_default()
     }
 
     /// Ignored once the node has a newer session.

@@ -1,6 +1,6 @@
 //! Messages between managers and agents.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use muster_types::{
     assignment::{Assignment, AwaitedPorts, Backend, IngressService, TaskReport},
@@ -12,6 +12,14 @@ use muster_types::{
 
 use super::{ConvertError, Result, field};
 use crate::v1;
+
+fn ports_to_wire(ports: &BTreeSet<u16>) -> Vec<u32> {
+    ports.iter().map(|port| u32::from(*port)).collect()
+}
+
+fn ports_from_wire(name: &str, wire: &[u32]) -> Result<BTreeSet<u16>> {
+    wire.iter().map(|port| field::port(name, *port)).collect()
+}
 
 impl From<&Assignment> for v1::Assignment {
     fn from(domain: &Assignment) -> Self {
@@ -45,12 +53,8 @@ impl From<&Assignment> for v1::Assignment {
             has_private_ipc: domain.has_private_ipc,
             skips_image_check: domain.skips_image_check,
             is_confined: domain.is_confined,
-            awaited_ports: domain
-                .awaited_ports
-                .targets
-                .iter()
-                .map(|port| u32::from(*port))
-                .collect(),
+            awaited_ports: ports_to_wire(&domain.awaited_ports.targets),
+            undecided_ports: ports_to_wire(&domain.awaited_ports.undecided),
             requires_awaited_ports: domain.awaited_ports.are_required,
         }
     }
@@ -63,12 +67,9 @@ impl TryFrom<v1::Assignment> for Assignment {
             spec: field::required("spec", wire.spec)?,
             host_ports: field::list("host_ports", wire.host_ports)?,
         };
-        let targets = wire
-            .awaited_ports
-            .iter()
-            .map(|port| field::port("awaited_ports", *port));
         let awaited_ports = AwaitedPorts {
-            targets: targets.collect::<Result<_>>()?,
+            targets: ports_from_wire("awaited_ports", &wire.awaited_ports)?,
+            undecided: ports_from_wire("undecided_ports", &wire.undecided_ports)?,
             are_required: wire.requires_awaited_ports,
         };
         Ok(Self {

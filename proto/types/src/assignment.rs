@@ -80,12 +80,15 @@ pub struct AwaitedPorts {
     pub targets: BTreeSet<u16>,
     /// The task belongs to an update that can still be rolled back. Any other task waits only for a limited time.
     pub are_required: bool,
+    /// Ports of such an update about which the predecessor's node has not reported yet. The task waits a few seconds
+    /// for them, in which the leader may add them to `targets`.
+    pub undecided: BTreeSet<u16>,
 }
 
 impl AwaitedPorts {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.targets.is_empty()
+        self.targets.is_empty() && self.undecided.is_empty()
     }
 }
 

@@ -1,14 +1,13 @@
 //! Decides at which published ports a new task has to listen before it is ready.
 //!
 //! A published port need not have a server, so only the ports at which the task's predecessor listened count. The nodes
-//! report those to the leader, outside of the log. Without such a report, a task waits for no port.
-
-use std::collections::BTreeSet;
+//! report those to the leader, outside of the log. Without such a report, a task waits only for a moment.
 
 use muster_types::{
     assignment::AwaitedPorts,
     endpoint::{PortConfig, Protocol},
     id::TaskId,
+    route::report::TaskListeners,
     service::Service,
     task::Task,
     task_state::TaskState,
@@ -16,12 +15,12 @@ use muster_types::{
 
 use crate::{routing::transition, state::State};
 
-/// `listened` returns the open ports of a task, as its node has reported them.
+/// `listeners_of` returns what the node of a task has reported about it.
 #[must_use]
 pub fn of(
     state: &State,
     task: TaskId,
-    listened: impl FnOnce(&Task) -> BTreeSet<u16>,
+    listeners_of: impl FnOnce(&Task) -> TaskListeners,
 ) -> Option<AwaitedPorts> {
     let task = state
         .task(task)
@@ -36,28 +35,32 @@ pub fn of(
         .tasks_of_slot(task.service_id, task.slot)
         .filter(|other| other.status.running_at.is_some())
         .max_by_key(|other| (other.is_active(), other.created_at, other.id))?;
-    let listened = listened(predecessor);
-    let has_listened = |port: &&PortConfig| {
-        port.protocol == Protocol::Tcp
-            && (listened.contains(&port.target)
-                || former_target(service, predecessor, port)
-                    .is_some_and(|target| listened.contains(&target)))
-    };
-    let ports = service.spec.endpoint.ports.iter().filter(has_listened);
-    let targets: BTreeSet<u16> = ports.map(|port| port.target).collect();
-    if targets.is_empty() || transition::has_sidecar(state, service) {
-        return None;
-    }
     let may_roll_back = service
         .rollout
         .as_ref()
         .is_some_and(|rollout| rollout.state.may_roll_back());
     let is_new_version = task.template_version == service.template_version
         && predecessor.template_version != task.template_version;
-    Some(AwaitedPorts {
-        targets,
+    let mut awaited = AwaitedPorts {
         are_required: may_roll_back && is_new_version,
-    })
+        ..AwaitedPorts::default()
+    };
+    let listeners = listeners_of(predecessor);
+    for port in service
+        .spec
+        .endpoint
+        .ports
+        .iter()
+        .filter(|port| port.protocol == Protocol::Tcp)
+    {
+        let former = former_target(service, predecessor, port).unwrap_or(port.target);
+        if listeners.open.contains(&former) || listeners.open.contains(&port.target) {
+            awaited.targets.insert(port.target);
+        } else if awaited.are_required && !listeners.closed.contains(&port.target) {
+            awaited.undecided.insert(port.target);
+        }
+    }
+    (!awaited.is_empty() && !transition::has_sidecar(state, service)).then_some(awaited)
 }
 
 /// Returns the port of the predecessor's container that was published at the same port of the hosts.
