@@ -1,10 +1,14 @@
 //! Follows the next step of a problem as `muster status` prints it, and waits until the problem has ended.
 
+use std::process::Command;
+
 use muster_lab::wait;
 use muster_types::show::shell_word;
 use serde_json::Value;
 
 use crate::{cluster::Cluster, daemon::Daemon, machines::MachineCluster};
+
+const POLL_MS: u64 = 250;
 
 /// The machines on which a test runs the commands of next steps.
 pub trait StepHosts {
@@ -20,9 +24,24 @@ pub struct ListedProblem<'a> {
     hosts: &'a dyn StepHosts,
     listed: Value,
     values: Vec<(String, String)>,
+    is_confirmed: bool,
 }
 
-/// Waits for a problem of this kind. The table in `tests/e2e/next_steps.rs` lists each test that calls this.
+/// A problem whose last step the test has yet to take.
+#[derive(Debug)]
+#[must_use = "the test has to wait for the end"]
+pub struct OpenProblem {
+    id: String,
+}
+
+/// A daemon whose commands get this standard input.
+#[derive(Debug)]
+pub struct WithInput<'a> {
+    pub daemon: &'a Daemon,
+    pub input: &'a str,
+}
+
+/// Waits for a problem of this kind. The table in `e2e/next_steps/table.rs` lists each test that calls this.
 #[track_caller]
 pub fn problem<'a>(hosts: &'a dyn StepHosts, kind: &str) -> ListedProblem<'a> {
     problem_with(hosts, kind, "")
@@ -44,12 +63,11 @@ pub fn problem_with<'a>(hosts: &'a dyn StepHosts, kind: &str, words: &str) -> Li
             hosts,
             listed,
             values: Vec::new(),
+            is_confirmed: false,
         },
         Err(status) => panic!("there is no problem {kind} with {words:?}:\n{status}"),
     }
 }
-
-const POLL_MS: u64 = 250;
 
 impl ListedProblem<'_> {
     /// Returns a field of `status --format json`, such as `Reason`.
@@ -65,41 +83,73 @@ impl ListedProblem<'_> {
         self
     }
 
+    /// Replies with yes to the question of each command that changes something.
+    #[must_use]
+    pub fn confirmed(mut self) -> Self {
+        self.is_confirmed = true;
+        self
+    }
+
     /// Runs the commands of the first way that has `words`, and waits until the problem has ended.
     #[track_caller]
     pub fn follow(self, words: &str) {
-        self.take_way(words, None::<fn()>);
-        self.wait_ended();
+        self.run_all(self.way(words));
+        self.open().wait_ended(self.hosts);
     }
 
     /// Like [`Self::follow`], for a way with a step outside of Muster or in a Compose file. `by_hand` takes that step.
     #[track_caller]
     pub fn follow_with(self, words: &str, by_hand: impl FnOnce()) {
-        self.take_way(words, Some(by_hand));
-        self.wait_ended();
+        let (before, after) = self.around_step_by_hand(words);
+        self.run_all(before);
+        by_hand();
+        self.run_all(after);
+        self.open().wait_ended(self.hosts);
+    }
+
+    /// Like [`Self::follow_with`], for a last step that needs the hosts themselves, such as the start of one.
+    #[track_caller]
+    pub fn begin(self, words: &str) -> OpenProblem {
+        let (before, after) = self.around_step_by_hand(words);
+        assert!(after.is_empty(), "more steps follow: {self:?}");
+        self.run_all(before);
+        self.open()
+    }
+
+    fn open(&self) -> OpenProblem {
+        OpenProblem {
+            id: self.field("ID").to_owned(),
+        }
     }
 
     #[track_caller]
-    fn take_way(&self, words: &str, mut by_hand: Option<impl FnOnce()>) {
-        let sentence = self.field("NextStep");
-        let way = items(&self.listed["Steps"])
-            .iter()
-            .map(items)
-            .find(|way| way.iter().any(|step| text(&step["text"]).contains(words)));
-        let Some(way) = way else {
-            panic!("no way has {words:?}: {sentence}");
-        };
-        for step in way {
+    fn way(&self, words: &str) -> &[Value] {
+        let mut ways = items(&self.listed["Steps"]).iter().map(items);
+        match ways.find(|way| way.iter().any(|step| text(&step["text"]).contains(words))) {
+            Some(way) => way,
+            None => panic!("no way has {words:?}: {}", self.field("NextStep")),
+        }
+    }
+
+    #[track_caller]
+    fn around_step_by_hand(&self, words: &str) -> (&[Value], &[Value]) {
+        let way = self.way(words);
+        let is_by_hand = |step: &Value| matches!(text(&step["action"]), "outside" | "edit");
+        match way.iter().position(is_by_hand) {
+            Some(index) => (&way[..index], &way[index + 1..]),
+            None => panic!("the way has only commands: {}", self.field("NextStep")),
+        }
+    }
+
+    #[track_caller]
+    fn run_all(&self, steps: &[Value]) {
+        for step in steps {
             match text(&step["action"]) {
                 "run" | "read" => self.run(step),
                 "wait" => {}
-                _ => match by_hand.take() {
-                    Some(by_hand) => by_hand(),
-                    None => panic!("the test does not take the step {}", step["text"]),
-                },
+                _ => panic!("the test does not take the step {}", step["text"]),
             }
         }
-        assert!(by_hand.is_none(), "the way has only commands: {sentence}");
     }
 
     #[track_caller]
@@ -115,18 +165,23 @@ impl ListedProblem<'_> {
                 None => panic!("the test has no value for {word} in {}", step["text"]),
             }
         }
+        if self.is_confirmed && step["action"] == "run" {
+            command.push("--yes");
+        }
         self.hosts.run_step(step["node"].as_str(), &command);
     }
+}
 
+impl OpenProblem {
     /// The status of a cluster without a leader lists nothing else, so it shows no end of another problem.
     #[track_caller]
-    fn wait_ended(&self) {
+    pub fn wait_ended(self, hosts: &dyn StepHosts) {
         let hides_problem = |problem: &Value| {
-            problem["ID"] == self.listed["ID"]
+            text(&problem["ID"]) == self.id
                 || matches!(text(&problem["Kind"]), "no-leader" | "manager-locked")
         };
         let ended = wait::retry(POLL_MS, || {
-            let status = self.hosts.status();
+            let status = hosts.status();
             let problems = parse(&status);
             // Any other line is an error of the command.
             if problems.len() != status.lines().count() || problems.iter().any(hides_problem) {
@@ -135,7 +190,7 @@ impl ListedProblem<'_> {
             Ok(())
         });
         if let Err(status) = ended {
-            panic!("the step has not ended {}:\n{status}", self.field("ID"));
+            panic!("the step has not ended {}:\n{status}", self.id);
         }
     }
 }
@@ -178,6 +233,16 @@ impl StepHosts for Daemon {
     }
 
     fn run_step(&self, _: Option<&str>, command: &[&str]) {
+        if command.first() == Some(&"ss") {
+            let prefix = self.place.prefix.iter().map(String::as_str);
+            let words: Vec<&str> = prefix.chain(command.iter().copied()).collect();
+            let sockets = crate::backup_store::output(Command::new(words[0]).args(&words[1..]));
+            assert!(
+                sockets.contains("pid="),
+                "{command:?} names no process: {sockets}"
+            );
+            return;
+        }
         let ["muster", arguments @ ..] = command else {
             panic!("only a machine runs other programs: {command:?}");
         };
@@ -187,6 +252,17 @@ impl StepHosts for Daemon {
             output.status.success() || has_reported,
             "{command:?}: {output:?}"
         );
+    }
+}
+
+impl StepHosts for WithInput<'_> {
+    fn status(&self) -> String {
+        StepHosts::status(self.daemon)
+    }
+
+    fn run_step(&self, _: Option<&str>, command: &[&str]) {
+        let output = self.daemon.feed(&command[1..], self.input);
+        assert!(output.status.success(), "{command:?}: {output:?}");
     }
 }
 

@@ -15,6 +15,7 @@ use muster_tests::{
     cluster::Cluster,
     daemon::Engine,
     knot::{self, Knot},
+    next_steps,
     routes::{HttpsClient, self_signed},
 };
 
@@ -223,7 +224,9 @@ fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     let site = AcmeSite::start(1, 81, 86_400);
     site.add_route("shop.example.com");
     site.wait_listed("--acme-email");
-    site.muster("cluster update --acme-email ops@example.com");
+    next_steps::problem(&site.cluster, "acme-not-configured")
+        .fill("ADDRESS", "ops@example.com")
+        .follow("--acme-email");
     site.wait_served("shop.example.com");
     site.add_route("blocked.example.net");
     site.wait_listed("rejectedIdentifier");
@@ -243,6 +246,8 @@ fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     )
     .wait_for("/.well-known/muster/health");
     site.curl(&[&format!("https://{node}/.well-known/muster/health")]);
+    next_steps::problem_with(&site.cluster, "order-failed", "renew elsewhere.example.com")
+        .follow_with("cert renew", || site.resolve_to(&node.to_string()));
     fs::write(site.file("limit"), "").unwrap();
     let said = site.cluster[0].rejected(&["cert", "renew", "shop.example.com"]);
     assert!(

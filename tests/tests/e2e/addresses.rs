@@ -9,6 +9,7 @@ use muster_tests::{
     engine,
     knot::{self, Knot},
     laptop::{Laptop, PYTHON},
+    next_steps,
     shop::{self, Shop},
 };
 
@@ -240,10 +241,22 @@ fn records_outlast_a_lost_provider_and_the_loss_of_all_nodes() {
     laptop.ok("for host in $HOST1 $HOST2; do admin node update --availability active $host; done");
     knot.wait_for("edge", "A", &ips(&laptop, &[1, 2]));
     laptop.until("admin status");
+
+    knot.update("add edge A 192.0.2.2");
+    laptop.ok("admin node update --public-addr 192.0.2.3 $HOST2");
+    next_steps::problem(&laptop.cluster, "address-conflict").follow("--adopt");
+    next_steps::problem(&laptop.cluster, "address-unreachable").follow("--no-check");
+    laptop.ok("admin node update --public-addr $HOST2 $HOST2");
+    laptop.ok(&format!("{ADD} --check"));
+    knot.wait_for("edge", "A", &ips(&laptop, &[1, 2]));
+
     laptop.power_off(2);
     laptop.power_off(1);
-    wait_problem(&laptop, "address-unserved");
+    let unserved = next_steps::problem(&laptop.cluster, "address-unserved").begin("bring one back");
     assert_eq!(knot.values("edge", "A"), ips(&laptop, &[1, 2]));
+    laptop.hosts.heal(1);
+    laptop.cluster[1].restart();
+    unserved.wait_ended(&laptop.cluster);
 }
 
 #[muster_lab::test(full(embedded), lease = 10)]
@@ -270,7 +283,7 @@ fn a_restored_cluster_waits_for_the_decision_and_its_original_then_stops() {
         "{copy} node ls | grep -c Down | grep 3; {copy} address ls | grep paused"
     ));
     assert_eq!(knot.values("@", "SOA"), serial);
-    laptop.ok(&format!("{copy} cluster update --replace-original"));
+    next_steps::problem(&spare, "zone-inherited").follow("--replace-original");
     knot.wait_for("edge", "A", &[own]);
     drop(spare);
     laptop.hosts.undeafen(3);
@@ -319,6 +332,7 @@ fn providers_with_an_api_take_records_and_their_errors_are_explained() {
     }
     laptop.ok("echo 429 >status; admin node update --public-addr 192.0.2.2 self");
     wait_problem(&laptop, "limits the rate");
-    laptop.ok("rm status");
+    next_steps::problem(&laptop.cluster, "address-not-updated")
+        .follow_with("fix the cause", || drop(laptop.ok("rm status")));
     laptop.until("admin status; grep -v TXT records | cut -d' ' -f2- | uniq -c | xargs | grep -x '3 A 192.0.2.2'");
 }

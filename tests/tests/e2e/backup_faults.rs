@@ -7,6 +7,7 @@ use muster_tests::{
     backup_store::{self, S3Server, data_of, output},
     binary,
     busybox::{self, BusyboxCluster},
+    next_steps,
     small_disk::{self, SmallDisk},
 };
 
@@ -85,8 +86,9 @@ fn a_store_that_is_full_read_only_or_damaged_fails_the_backup() {
     lab.shell("app", "echo second >/v/rows");
     fails(&lab, "volume restore db", "is damaged");
     assert_eq!(lab.shell("app", "cat /v/rows"), "second");
-    shell(&store, "cp -a intact/. volumes/db/data");
-    lab.muster("volume backup db");
+    next_steps::problem(&lab.cluster, "backup-failed").follow_with("volume backup", || {
+        shell(&store, "cp -a intact/. volumes/db/data")
+    });
     lab.until_shown("status", "all is well");
 
     lab.muster("backup-store rm --accept fewer-backups nas");

@@ -4,6 +4,7 @@ use muster_lab::{require, wait};
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
+    next_steps,
     released::{self, ReleasedBinary},
 };
 
@@ -128,7 +129,7 @@ fn the_upgrade_announces_the_default_backups_with_their_sizes() {
             .then_some(())
             .ok_or(said)
     });
-    lab.muster("volume backup --store nas db");
+    next_steps::problem(&lab.cluster, "backup-announced").follow("volume backup");
     until_problems(&lab, &[]);
     assert_eq!(lab.muster("service ps --quiet app own"), tasks);
 

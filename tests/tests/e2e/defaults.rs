@@ -6,6 +6,7 @@ use muster_tests::{
     busybox::{self, BusyboxCluster, ImageFiles},
     engine,
     laptop::Laptop,
+    next_steps,
     released::{self, ReleasedBinary},
 };
 use serde_json::json;
@@ -213,10 +214,10 @@ fn data_that_cannot_be_pinned_is_a_problem() {
     lab.shell("db", "echo rows >/store/rows");
     fails(&lab, "service update --env-add V=1 db", "is deleted");
 
-    shell(&data_dir, "umount -l engine/volumes");
+    next_steps::problem(&lab.cluster, "data-not-kept").follow_with("fix the cause", || {
+        shell(&data_dir, "umount -l engine/volumes")
+    });
     lab.until_shown("volume ls --quiet --filter scope=cluster", ".store");
-    let status = lab.cluster[0].run(&["status", "--format", "{{.Kind}}"]);
-    assert!(!status.stdout.contains("data-not-kept"), "{status:?}");
     lab.muster("service update --env-add V=1 db");
     assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
 }
@@ -299,7 +300,9 @@ services:
     laptop.write("compose.yml", &file("mem_limit: 32m"));
     laptop.ok("admin up; admin exec shop_web touch /tmp/go");
     laptop.until("(admin status || true) | grep 'shop_web.1 was killed for lack of memory'");
-    laptop.write("compose.yml", &file("mem_limit: 256m"));
-    laptop.ok("admin up");
+    next_steps::problem(&laptop.cluster, "out-of-memory").follow_with("services.web.", || {
+        laptop.write("compose.yml", &file("mem_limit: 256m"));
+        laptop.ok("admin up");
+    });
     laptop.until("admin status");
 }

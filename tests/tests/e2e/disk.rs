@@ -7,6 +7,7 @@ use muster_tests::{
     binary, busybox,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine},
+    next_steps,
     small_disk::{self, SmallDisk},
 };
 
@@ -281,7 +282,13 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
             daemon.restart();
             wait_status(&daemon, user);
         }
-        repair.iter().for_each(|line| drop(run(&daemon, line)));
+        if repair == ["service rm hog"] {
+            next_steps::problem(&daemon, "disk-low")
+                .fill("SERVICE", "hog")
+                .follow("service rm");
+        } else {
+            repair.iter().for_each(|line| drop(run(&daemon, line)));
+        }
         wait_status(&daemon, "all is well");
     }
 }
@@ -330,6 +337,8 @@ fn a_removal_gets_through_when_the_disks_of_all_managers_are_full() {
     wait_status(&cluster[1], "nearly full");
     cluster[1].ok(&["service", "rm", "third"]);
     assert_eq!(names(&cluster[2]), [""; 0]);
+    next_steps::problem(&cluster[1], "manager-disk-full")
+        .follow_with("make room", || disks.iter().for_each(SmallDisk::free_space));
 }
 
 #[muster_lab::test(full(embedded), lease = 15)]

@@ -8,6 +8,7 @@ use muster_lab::{
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
+    next_steps,
     site::{self, HostCluster},
 };
 
@@ -72,11 +73,13 @@ fn a_port_in_host_mode_that_the_firewall_denies_is_a_problem() {
         said.contains("port 5432/tcp is open to everybody") && said.contains("ufw"),
         "{said}"
     );
-    shell(
-        &lab.hosts,
-        0,
-        "iptables -A ufw-user-input -p tcp --dport 5432 -j ACCEPT",
-    );
+    next_steps::problem(&lab.cluster, "port-exposed").follow_with("allow it", || {
+        shell(
+            &lab.hosts,
+            0,
+            "iptables -A ufw-user-input -p tcp --dport 5432 -j ACCEPT",
+        );
+    });
     until_problems(&lab, &[]);
 }
 

@@ -5,6 +5,7 @@ use muster_tests::{
     binary,
     daemon::{Daemon, Engine},
     engine::make_image_in,
+    next_steps,
 };
 
 #[muster_lab::test(full(docker))]
@@ -43,7 +44,8 @@ fn services_come_back_with_the_engine() {
         if said { Ok(()) } else { Err(shown) }
     });
 
-    engine.restart();
+    next_steps::problem(&daemon, "engine-unavailable")
+        .follow_with("muster doctor", || engine.restart());
     daemon.wait_running("web", 3);
     daemon.ok(&["leave", "--force"]);
 }

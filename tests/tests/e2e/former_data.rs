@@ -6,6 +6,7 @@ use muster_lab::require;
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
+    next_steps,
     released::{self, ReleasedBinary},
 };
 
@@ -136,10 +137,9 @@ fn a_returned_host_with_writes_that_a_restore_lacks_is_a_problem() {
     );
 
     let archive = lab.hosts.dir().join("orders.tar");
-    lab.muster(&format!(
-        "volume export --former --node {second} db {}",
-        archive.display()
-    ));
+    next_steps::problem(&lab.cluster, "volume-missed-writes")
+        .fill("FILE", &archive.to_string_lossy())
+        .follow("volume export");
     let rows = Command::new("tar")
         .args(["--wildcards", "-xOf"])
         .arg(archive)

@@ -8,6 +8,7 @@ use muster_tests::{
     daemon::Daemon,
     engine,
     laptop::Laptop,
+    next_steps,
     shop::{self, HOSTS, Shop},
 };
 use serde_json::Value;
@@ -187,7 +188,9 @@ fn a_cluster_can_require_to_survive_each_loss() {
             .ok("muster --context other status >said || true; grep . said")
             .contains("shop")
     );
-    laptop.ok("MAY_STOP=true admin up -p shop");
+    next_steps::problem(&laptop.cluster, "host-loss-risk").follow_with("cluster check", || {
+        drop(laptop.ok("MAY_STOP=true admin up -p shop"))
+    });
     laptop.until("admin status");
 
     let everything = "admin service inspect --format '{{.Spec.Labels}}' $(admin service ls -q); admin volume ls -q";

@@ -7,6 +7,7 @@ use muster_tests::{
     binary,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine},
+    next_steps,
 };
 
 /// Waits until the disk of a manager has no key as it is.
@@ -50,8 +51,11 @@ fn a_locked_manager_starts_with_the_key_of_the_others() {
         wrong.status.code() == Some(1) && wrong.stderr.contains("the one before it"),
         "{wrong:#?}"
     );
-    let unlocked = cluster[1].feed(&["unlock"], &format!("{key}\n"));
-    assert!(unlocked.status.success(), "{unlocked:#?}");
+    let with_key = next_steps::WithInput {
+        daemon: &cluster[1],
+        input: &format!("{key}\n"),
+    };
+    next_steps::problem(&with_key, "manager-locked").follow("muster unlock");
     cluster.wait_managers(1, 3);
     assert_eq!(cluster[1].ok(&["unlock-key", "--quiet"]), next);
 

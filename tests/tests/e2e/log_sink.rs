@@ -4,6 +4,7 @@ use muster_lab::require;
 use muster_tests::{
     binary, busybox, engine,
     laptop::{Laptop, PYTHON},
+    next_steps,
 };
 
 /// Appends each message to a file with the name of its service.
@@ -119,7 +120,8 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     laptop.cluster[1].restart();
     laptop
         .until("(admin status || true) | grep 'cannot send logs to the sink: it does not respond'");
-    laptop.ok("rm hangs");
+    next_steps::problem(&laptop.cluster, "log-sink-failed")
+        .follow_with("fix that", || drop(laptop.ok("rm hangs")));
     laptop.until("seq 2000 | cmp - web.log; seq 9999 | cmp - job.log; admin status");
 
     laptop.ok(&say("seq 2001 3000"));

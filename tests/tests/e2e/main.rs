@@ -65,6 +65,7 @@ mod memory;
 mod names;
 mod network_faults;
 mod networks;
+mod next_steps;
 mod nodes;
 mod notifications;
 mod options;

@@ -3,7 +3,7 @@
 mod postgres;
 
 use muster_lab::require;
-use muster_tests::{binary, busybox, engine, laptop::Laptop};
+use muster_tests::{binary, busybox, engine, laptop::Laptop, next_steps};
 
 /// Port 7 echoes, and port 80 has the host name and a response that never ends.
 const STACK: &str = r#"
@@ -101,7 +101,9 @@ fn the_name_the_ports_and_the_routes_follow_the_primary() {
     laptop.ok(&script("member 2 'touch /data/primary'"));
     laptop.until("(admin status || true) | grep 'shop_db.1 and shop_db.2 claim to be the primary'");
     laptop.ok(&script("leads_to 1; ! grep closed clients"));
-    laptop.ok(&script("member 1 'rm /data/primary'"));
+    next_steps::problem(&laptop.cluster, "two-primaries").follow_with("demote", || {
+        drop(laptop.ok(&script("member 1 'rm /data/primary'")))
+    });
     laptop.until(&script(
         "leads_to 2; admin status; [ $(grep -c closed clients) = 7 ]",
     ));
@@ -112,6 +114,11 @@ fn the_name_the_ports_and_the_routes_follow_the_primary() {
     }
     laptop.until(&script("leads_to 2; member 2 'rm /data/primary'"));
     laptop.until("(admin status || true) | grep 'no task passes its primary check'");
+    laptop.until(&script("client '! wget -qO- db'"));
+    next_steps::problem(&laptop.cluster, "no-primary").follow_with("promote", || {
+        drop(laptop.ok(&script("member 2 'touch /data/primary'")))
+    });
+    laptop.ok(&script("member 2 'rm /data/primary'"));
     laptop.until(&script("client '! wget -qO- db'"));
     assert_eq!(laptop.ok(&ids), before);
     for (flags, said) in [

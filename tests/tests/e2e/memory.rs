@@ -1,7 +1,7 @@
 //! Reservations and the memory of the host, in the kernel. `tests/hosts` checks `memory.low`.
 
 use muster_lab::require;
-use muster_tests::{binary, busybox, engine, laptop::Laptop};
+use muster_tests::{binary, busybox, engine, laptop::Laptop, next_steps};
 
 /// Reads a file of the cgroup of the service `kept`, or of its parent, with the name that this kernel has for it.
 const READ: &str = r#"
@@ -49,7 +49,9 @@ fn tasks_get_their_reservations_and_leave_the_host_its_memory() {
     laptop.ok(&keep("$((total - 40))m"));
     until("(admin status || true) | grep 'use nearly all of the 40'");
     until("[ $(limit) = 200 ]");
-    laptop.ok(&keep("auto"));
+    next_steps::problem(&laptop.cluster, "memory-low")
+        .fill("SIZE", "auto")
+        .follow("--system-memory");
     until("admin status; (( total - $(limit) <= 1025 ))");
     assert_eq!(laptop.ok("pgrep -xf 'sleep 4711'"), process);
 }

@@ -1,7 +1,7 @@
 //! Nodes whose heartbeats arrive, and that others cannot reach.
 
 use muster_lab::require;
-use muster_tests::{binary, busybox, engine, laptop::Laptop};
+use muster_tests::{binary, busybox, engine, laptop::Laptop, next_steps};
 
 /// Port 8080 and a route lead to a task on the last node. All nodes are in two networks.
 fn laptop(managers: usize) -> Laptop {
@@ -34,9 +34,13 @@ fn health(host: usize, words: &str) -> String {
 fn a_blocked_path_is_a_problem_and_a_node_that_cannot_serve_fails_its_health_path() {
     require!(busybox::present());
     let laptop = laptop(1);
-    for (rule, path) in [
-        ("-p tcp --syn --dport 7377", "at $HOST2:7377"),
-        ("-i eth0 -p udp", "in unencrypted networks"),
+    for (rule, path, way) in [
+        (
+            "-p tcp --syn --dport 7377",
+            "at $HOST2:7377",
+            "muster doctor",
+        ),
+        ("-i eth0 -p udp", "in unencrypted networks", "pass UDP"),
     ] {
         on(
             &laptop,
@@ -47,7 +51,12 @@ fn a_blocked_path_is_a_problem_and_a_node_that_cannot_serve_fails_its_health_pat
             "(admin status || true) | tee /dev/stderr | grep \"cannot connect to it {path}\""
         ));
         laptop.ok(&health(1, "ok 200"));
-        on(&laptop, 2, "iptables -t raw -D PREROUTING 1");
+        // The node is in every broken pair, so the others get no blame.
+        laptop.until(
+            "(admin status --format '{{.Affected}}' || true) >said; grep , said; [ $(wc -l <said) = 1 ]",
+        );
+        next_steps::problem(&laptop.cluster, "node-unreachable")
+            .follow_with(way, || on(&laptop, 2, "iptables -t raw -D PREROUTING 1"));
         laptop.until("admin status");
     }
 

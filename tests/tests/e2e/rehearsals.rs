@@ -4,6 +4,7 @@ use muster_lab::{require, wait};
 use muster_tests::{
     binary, busybox, engine,
     laptop::{Laptop, PYTHON},
+    next_steps,
 };
 
 use crate::notifications::SERVER;
@@ -82,7 +83,8 @@ fn a_rehearsal_reaches_nothing_outside_until_it_replaces_the_original() {
     wait::until("the rules", || on_manager(has_rules));
     laptop.fails("admin status --format '{{.Kind}}'", "cluster-confined");
 
-    laptop.ok("rm -f inside alone; admin cluster update --replace-original");
+    laptop.ok("rm -f inside alone");
+    next_steps::problem(&laptop.cluster, "cluster-confined").follow("--replace-original");
     laptop.until("ls inside alone onhost alive mails");
     wait::until("the end of the rules", || {
         on_manager(&format!("! {has_rules}"))
@@ -136,7 +138,9 @@ fn a_restore_revives_no_revoked_access() {
         "token",
     );
 
-    laptop.ok("admin token confirm ci; admin cluster update --replace-original");
+    next_steps::problem_with(&laptop.cluster, "token-suspended", "confirm ci")
+        .follow("token confirm");
+    laptop.ok("admin cluster update --replace-original");
     laptop.ok(&call_as("ci"));
     laptop.fails(&call_as("gone"), "is suspended");
     laptop.fails("admin token confirm typo", "no token");

@@ -8,6 +8,7 @@ use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
     daemon::Daemon,
+    next_steps,
 };
 
 use crate::{backup_faults::with_volume, backup_stores::add_directory};
@@ -170,11 +171,7 @@ fn a_rehearsal_leaves_the_store_alone_until_it_replaces_the_original() {
         "store-inherited",
     );
     let original = lab.muster("volume backups --quiet db")[..8].to_owned();
-    says(
-        run(spare, "backup-store update --replace-original nas"),
-        true,
-        "nas",
-    );
+    next_steps::problem(spare, "store-inherited").follow("--replace-original");
     says(run(spare, "volume backup db"), true, "is in store");
     assert!(!lab.muster("volume backups --quiet db").contains(&original));
     until("status");

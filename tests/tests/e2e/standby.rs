@@ -5,6 +5,7 @@ mod bad_input;
 mod crossings;
 mod databases;
 mod fence;
+mod printed_steps;
 mod readme;
 
 use std::{

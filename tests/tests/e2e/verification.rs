@@ -4,6 +4,7 @@ use muster_lab::require;
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster, ImageFiles},
+    next_steps,
 };
 
 use crate::{
@@ -86,6 +87,9 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
         kept.starts_with(&verified) && kept.lines().count() == 2,
         "{kept}"
     );
+    next_steps::problem(&lab.cluster, "verification-failed")
+        .fill("COMMAND", "true")
+        .follow("--command");
 }
 
 #[muster_lab::test(full(embedded), release(docker))]

@@ -9,7 +9,7 @@ use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
     daemon::Engine,
-    engine,
+    engine, next_steps,
     released::{self, ReleasedBinary},
 };
 
@@ -53,7 +53,9 @@ fn after_a_restore_no_task_starts_on_the_copy_that_a_move_has_left() {
     assert_eq!(lab.muster("volume prune --force"), "");
     assert!(!lab.try_shell("app", "true").status.success());
 
+    let superseded = next_steps::problem(&lab.cluster, "volume-superseded").begin("start or join");
     lab.power_on(1);
+    superseded.wait_ended(&lab.cluster);
     assert_eq!(lab.until_shell("app", "cat /v/rows"), "second");
     lab.until_shown("status", "all is well");
 }
@@ -99,7 +101,12 @@ fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
         &format!("node rm {new}"),
         "may have newer data of volume db",
     );
-    lab.muster(&format!("node rm --force {new}"));
+    let unconfirmed = wait::until("the report of the host that is back", || {
+        let listed = next_steps::problem(&lab.cluster, "volume-unconfirmed");
+        let nodes = listed.field("Affected").to_owned();
+        (!nodes.contains(',')).then_some(listed).ok_or(nodes)
+    });
+    unconfirmed.follow("node rm");
     lab.until_shell("app", "echo wednesday >>/v/rows");
 
     lab.power_on(2);
@@ -113,7 +120,9 @@ fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
     );
     fails(&lab, "volume adopt db", "--node NODE");
     lab.until_shown("volume inspect --pretty db", "(later generation)");
-    lab.muster(&format!("volume adopt --node {old} db"));
+    next_steps::problem(&lab.cluster, "volume-conflict")
+        .fill("NODE", &old)
+        .follow("volume adopt");
     assert_eq!(lab.muster("volume prune --force"), "");
     lab.until_shown("volume rm --former db", "former data db@");
     lab.until_shown("status", "all is well");

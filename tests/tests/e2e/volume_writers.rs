@@ -19,7 +19,7 @@ use muster_tests::{
     busybox::{self, BusyboxCluster},
     daemon::Engine,
     engine::{self, block_on},
-    small_disk,
+    next_steps, small_disk,
 };
 
 use crate::{
@@ -539,7 +539,9 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
     let update = "service update --detach --label-add muster.shares_data=yes db";
     let printed = lab.cluster[0].run(&update.split(' ').collect::<Vec<_>>());
     assert!(printed.stderr.contains("has no effect"), "{printed:?}");
-    lab.muster("service update --detach --label-add muster.shares_data=true db");
+    next_steps::problem(&lab.cluster, "volume-foreign-writer")
+        .fill("SERVICE", "db")
+        .follow("shares_data");
     lab.until_shell("db", "true");
     lab.until_shown("status", "all is well");
     lab.muster("service run db -- true");
@@ -579,7 +581,9 @@ fn a_daemon_that_cannot_see_other_processes_says_so_and_prunes_none_of_their_wri
     kill(&lab, "late");
     block_on(client(&lab).remove_container("late", None)).expect("it is removed");
     lab.muster("volume backup db");
-    lab.muster("service update --label-add muster.shares_data=true app");
+    next_steps::problem(&lab.cluster, "volume-writers-unknown")
+        .fill("SERVICE", "app")
+        .follow("shares_data");
     lab.until_shown("status", "all is well");
 
     remove_app(&lab);

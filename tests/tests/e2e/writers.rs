@@ -8,6 +8,7 @@ use muster_tests::{
     daemon::Engine,
     engine,
     laptop::{Laptop, NODES},
+    next_steps,
     released::{self, ReleasedBinary},
     shop,
 };
@@ -299,9 +300,9 @@ fn writers_of_the_previous_release_keep_running_and_are_named_after_the_upgrade(
     laptop.ok("admin service rollback -q kv");
     laptop.fails("admin service scale workers=3", LABEL);
     laptop.fails("admin service update --env-add A=1 web", LABEL);
-    laptop.ok(&format!(
-        "for name in tool workers web; do admin service update -q --label-add {LABEL} $name; done"
-    ));
+    next_steps::problem_with(&laptop.cluster, "second-writer", "true tool").follow(LABEL);
+    next_steps::problem(&laptop.cluster, "replicas-share-data").follow(LABEL);
+    next_steps::problem(&laptop.cluster, "writer-starts-first").follow("stop-first");
     laptop.until("admin status");
 }
 

@@ -148,8 +148,14 @@ fn awaited_promotion(state: &State, task: &Task, down: &Down) -> Option<String> 
     };
     let standby = state.standbys().of_volume(name)?;
     let is_lost = state.node(standby.primary).is_none() || down.contains(&standby.primary);
-    if !is_lost || down.contains(&standby.node) || standby.promotion.is_some() {
+    if !is_lost || down.contains(&standby.node) {
         return None;
+    }
+    if standby.promotion.is_some() {
+        return Some(format!(
+            "{}; its standby copy is being promoted",
+            obstacle.fault(name)
+        ));
     }
     let node = muster_core::volumes::node_name(state, standby.node);
     Some(format!(

@@ -228,7 +228,7 @@ impl Problem {
                     .arg(name)
                     .words("FILE");
                 let removal = muster("volume rm --former --node").arg(node).arg(name);
-                Step::run("save them with", export).then(Step::run("dismiss them with", removal))
+                Step::run("save them with", export).or(Step::run("dismiss them with", removal))
             }
             Cause::StandbyMissing { standby }
             | Cause::StandbyBehind { standby }
@@ -239,7 +239,8 @@ impl Problem {
                     .arg(format!("{IMAGE_VOLUMES_LABEL}={KEEP}"))
                     .words("--accept empty-volume");
                 let scratch = format!("{IMAGE_VOLUMES_LABEL}={SCRATCH}");
-                Step::run("save the data with", muster("cp SERVICE:PATH DIRECTORY"))
+                Step::outside("fix the cause")
+                    .or(Step::run("save the data with", muster("cp SERVICE:PATH DIRECTORY")))
                     .then(self.change("give it a volume with", "volumes", keep))
                     .then(Step::run("copy it back with", muster("cp DIRECTORY/. SERVICE:PATH")))
                     .or(self.label_if("it does not need that data", &scratch))
@@ -268,10 +269,13 @@ impl Problem {
             Cause::BackupOverdue { store } => Step::run("run", self.backup_command(store))
                 .note("to make it now or to see what prevents it")
                 .into(),
-            Cause::VerificationFailed { store, .. } => Step::outside("fix the cause").then(
-                Step::run("run", in_store(RepairKind::VerifyVolume, name, store))
-                    .note("with the command of the failed one, if that had its own"),
-            ),
+            Cause::VerificationFailed { store, .. } => {
+                let verification = in_store(RepairKind::VerifyVolume, name, store);
+                let with_command = verification.clone().words("--command COMMAND");
+                Step::outside("fix the cause")
+                    .then(Step::run("run", verification))
+                    .or(Step::run("if the failed one had its own command, run", with_command))
+            }
             Cause::BackupMissing => Step::run("add one with", muster("backup-store add NAME URL"))
                 .or(self.without_backups())
                 .or(Step::run(
@@ -297,13 +301,11 @@ impl Problem {
             }
             Cause::KeyRotationUnfinished => Step::run("continue it with", muster("cluster rotate-keys")).into(),
             Cause::RouteClosed { .. } => Step::outside("fix the cause").then(Step::read("check", muster("route ls"))),
-            Cause::RouteRefused { route, .. } => self
+            Cause::RouteRefused { .. } => self
                 .change(
                     "correct the route's port and protocol with",
                     "x-muster.routes",
-                    muster("service update --route-rm")
-                        .arg(route)
-                        .words("--route-add ROUTE"),
+                    muster("service update --route-add ROUTE"),
                 )
                 .or(Step::outside("let the server listen at 0.0.0.0"))
                 .or(Step::outside("give it a health check if it starts slowly")),

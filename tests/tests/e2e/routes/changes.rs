@@ -1,7 +1,7 @@
 //! Changes of routes as a user makes them: options, labels, moves and certificates.
 
 use muster_lab::require;
-use muster_tests::{binary, busybox, engine, laptop::Laptop};
+use muster_tests::{binary, busybox, engine, laptop::Laptop, next_steps};
 
 /// The tasks run on the first host, so each request has a hop.
 const CURL: &str = "curl -skm 30 --connect-to ::$HOST1:";
@@ -98,6 +98,9 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     );
     laptop.until("(admin status || true) | grep 'nothing listens at port 81 in web.1'");
     assert_eq!(laptop.ok("admin route ls --format '{{.Ready}}'"), "1\n0");
+    next_steps::problem(&laptop.cluster, "route-refused")
+        .fill("ROUTE", "b.test:80")
+        .follow("--route-add");
     laptop.fails(
         "admin service update -q --route-add b.test:80,forward-auth=next:82 web",
         "82 of its authentication",

@@ -10,6 +10,7 @@ use muster_lab::{
 use muster_tests::{
     binary, ledger,
     machines::{self, MachineCluster},
+    next_steps,
 };
 
 use super::{AUTOMATIC, PROBLEM_KINDS, Project, VOLUME, boot};
@@ -41,7 +42,8 @@ fn a_standby_that_is_absent_full_stalled_or_gone_never_harms_the_primary() {
     project
         .cluster
         .until_shown("muster status", "has no second node");
-    project.cluster.join(STANDBY, "worker");
+    next_steps::problem(&project.cluster, "standby-missing")
+        .follow_with("join-token", || project.cluster.join(STANDBY, "worker"));
     project.wait_copy();
     project.until_no_problem("standby");
 
@@ -64,9 +66,14 @@ fn a_standby_that_is_absent_full_stalled_or_gone_never_harms_the_primary() {
         .until_shown("muster status", "has no room for the copy");
     project.cluster.until_shown(PROBLEM_KINDS, "standby-behind");
     project.keeps_serving(PRIMARY, task, MOMENT);
-    project
-        .cluster
-        .on(STANDBY, "rm /var/lib/filler; sync -f /var/lib");
+    next_steps::problem_with(&project.cluster, "standby-behind", "no room").follow_with(
+        "free some space",
+        || {
+            project
+                .cluster
+                .on(STANDBY, "rm /var/lib/filler; sync -f /var/lib");
+        },
+    );
     project.wait_copy();
     project.until_no_problem("standby");
 
