@@ -648,6 +648,41 @@ fn writers_that_break_the_rule_are_problems_once_all_nodes_are_upgraded() {
 }
 
 #[test]
+fn a_node_that_is_in_every_broken_pair_has_the_only_problem() {
+    let broken = |pairs: &[(u32, u32)], path: TrafficPath| {
+        let mut cluster = TestCluster::after("run 1s");
+        for node in 1..=3 {
+            let peers = pairs.iter().filter(|(from, _)| *from == node);
+            cluster.world().report_host(node, |all| {
+                all.unreachable = peers.map(|(_, to)| (node_id(*to), path)).collect();
+            });
+        }
+        cluster
+    };
+    broken(
+        &[(1, 3), (2, 3), (3, 1), (3, 2)],
+        TrafficPath::PlainNetworks,
+    )
+    .has(&["node-unreachable n3"])
+    .says("n1 and n2 cannot connect to it in unencrypted networks")
+    .says("; let the firewalls between it and n1 and n2 pass UDP");
+    broken(&[(3, 1), (3, 2)], TrafficPath::NodePort)
+        .has(&["node-unreachable n3"])
+        .says("it cannot connect to n1 and n2")
+        .says("`muster doctor` on n3");
+    // Nothing shows which node of a single pair has the fault.
+    broken(&[(1, 2), (2, 1)], TrafficPath::NodePort)
+        .has(&["node-unreachable n1", "node-unreachable n2"]);
+}
+
+#[test]
+fn the_removal_of_a_lost_node_is_forced_if_it_has_data() {
+    TestCluster::after("volume on data n2; service create db pinned=data; run 20s; node 2 down; node 3 down; run 20s")
+        .says("`muster node rm --force n2` and lose the data that only it has")
+        .says("`muster node rm n3`");
+}
+
+#[test]
 fn observations_count_while_both_nodes_are_up() {
     let mut cluster = TestCluster::after("run 1s");
     cluster.world().report_host(1, |all| {

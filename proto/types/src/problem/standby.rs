@@ -228,8 +228,11 @@ fn halves(sentence: &str) -> (&str, &str) {
 }
 
 fn joining() -> NextStep {
-    Step::read("get a command from", muster("join-token worker"))
-        .then(Step::outside("join a host with it"))
+    Step::read(
+        "join a host with the command from",
+        muster("join-token worker"),
+    )
+    .then(Step::outside("run that on the host"))
 }
 
 fn raising(setting: &str, stack: Option<&str>) -> Step {

@@ -254,7 +254,7 @@ const KINDS: &[(&str, Coverage)] = &[
     ),
     (
         "backup-overdue",
-        NotFollowed("it needs a scheduled backup that neither succeeds nor fails for a long time"),
+        NotFollowed("it needs a scheduled backup that is late, and has not failed"),
     ),
     (
         "verification-failed",
@@ -326,7 +326,7 @@ const KINDS: &[(&str, Coverage)] = &[
     ),
     (
         "address-stale",
-        NotFollowed("it needs a DNS server that differs from its provider for minutes"),
+        NotFollowed("it needs a DNS server that differs from its provider"),
     ),
     (
         "order-failed",
