@@ -109,7 +109,7 @@ fn stack_of<'a>(state: &'a State, service: &Service) -> Option<&'a Stack> {
 }
 
 /// Returns whether a rollback would undo a recent update: that of the stack, or of a service without one.
-fn is_after_update(state: &State, service: &Service, now: Timestamp) -> bool {
+pub(super) fn is_after_update(state: &State, service: &Service, now: Timestamp) -> bool {
     if stack::owner(&service.spec.labels).is_some() {
         let revisions = stack_of(state, service).map(|stack| stack.revisions.split_last());
         return revisions.flatten().is_some_and(|(latest, earlier)| {

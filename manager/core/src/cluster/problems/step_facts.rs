@@ -1,20 +1,14 @@
 //! Adds to each problem the facts that decide which commands would repair it.
 
-use std::time::Duration;
-
 use muster_types::{
     problem::{Problem, ProblemCause, StepFacts, SubjectKind, UnmetSetting},
     service::Service,
     stack::RevisionStatus,
-    time::Timestamp,
     waiting::{FilterFailure, WaitingOn},
 };
 
-use super::LeaderFacts;
+use super::{LeaderFacts, clients};
 use crate::{plan::schedule, state::State, volumes};
-
-/// Time for which an update is the likely cause of a problem of its service.
-const UPDATE_SUSPECTED: Duration = Duration::from_hours(1);
 
 pub(super) fn add(state: &State, leader: &LeaderFacts<'_>, problems: &mut [Problem]) {
     for problem in problems {
@@ -29,7 +23,10 @@ pub(super) fn add(state: &State, leader: &LeaderFacts<'_>, problems: &mut [Probl
 }
 
 fn of_node(state: &State, leader: &LeaderFacts<'_>, problem: &Problem) -> Option<StepFacts> {
-    if problem.cause != ProblemCause::NodeDown {
+    if !matches!(
+        problem.cause,
+        ProblemCause::NodeDown | ProblemCause::SessionRejected { .. }
+    ) {
         return None;
     }
     let mut names = leader.node_names.iter();
@@ -59,20 +56,10 @@ fn of_service(state: &State, leader: &LeaderFacts<'_>, problem: &Problem) -> Opt
     let waiting = obstacle(state, leader, service, &problem.cause);
     Some(StepFacts {
         lacks_earlier_version: service.previous.is_none(),
-        is_after_update: is_after_update(service, leader.now),
+        is_after_update: clients::is_after_update(state, service, leader.now),
         unmet_setting: waiting.as_ref().and_then(unmet_setting),
         ..StepFacts::default()
     })
-}
-
-/// Returns whether the service's tasks have just got a new version, from which a rollback would lead back.
-pub(super) fn is_after_update(service: &Service, now: Timestamp) -> bool {
-    let (Some(previous), Some(rollout)) = (&service.previous, &service.rollout) else {
-        return false;
-    };
-    previous.template_version != service.template_version
-        && !rollout.state.is_rollback()
-        && now.since(rollout.started_at) <= UPDATE_SUSPECTED
 }
 
 /// Returns the planner's reason for the tasks that the problem is about, if no node takes them.
