@@ -32,6 +32,7 @@ use super::{
     logs::LogReaders,
     open::{OpenSession, SessionError},
 };
+use crate::clock::{Clock, SystemClock};
 use crate::shutdown::SuccessorState;
 
 /// Statuses that follow one another faster than this go out together.
@@ -265,6 +266,7 @@ impl<'a> SessionLink<'a> {
             closed_ports,
             is_shutting_down: self.sessions.shutdown.begun.is_cancelled(),
             fences: self.sessions.fence.requests(),
+            sent_at: Some(SystemClock.now().millis()),
         };
         // Merge with a heartbeat that still waits. The manager needs only the newest value of each
         // part.

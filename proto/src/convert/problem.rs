@@ -93,6 +93,10 @@ causes! {
     QuorumAtRisk { working, managers }
     RootRotationBlocked { nodes }
     NodeDown {}
+    ClockDiffers { node, detail }
+    ClockRejected { detail }
+    CertificateExpired { expires_at }
+    SessionRejected { detail }
     NodeUnknown {}
     NodeCloned { nodes }
     NodeUnreachable { nodes, detail, is_outbound, is_udp }

@@ -84,6 +84,23 @@ pub enum ProblemCause {
         nodes: Vec<String>,
     },
     NodeDown,
+    /// The node is up, and its clock is far from that of `node`, with which most nodes agree. `detail` says how far.
+    ClockDiffers {
+        node: String,
+        detail: String,
+    },
+    /// The node is down, because its clock and the leader's disagree about the dates of a certificate.
+    ClockRejected {
+        detail: String,
+    },
+    /// The node is down, because it presents a certificate that expired too long ago to be renewed.
+    CertificateExpired {
+        expires_at: Timestamp,
+    },
+    /// The node is down, because the leader rejects its session for another reason.
+    SessionRejected {
+        detail: String,
+    },
     EngineUnavailable {
         detail: String,
     },
@@ -483,6 +500,18 @@ impl SubjectKind {
 }
 
 impl ProblemCause {
+    /// Returns whether the subject is a node that is down, for whatever reason.
+    #[must_use]
+    pub fn is_node_down(&self) -> bool {
+        matches!(
+            self,
+            Self::NodeDown
+                | Self::ClockRejected { .. }
+                | Self::CertificateExpired { .. }
+                | Self::SessionRejected { .. }
+        )
+    }
+
     /// Returns the names of all tasks or nodes that the reason speaks of.
     #[must_use]
     pub fn affected(&self) -> &[String] {
@@ -524,6 +553,10 @@ impl ProblemCause {
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }
             | Self::NodeDown
+            | Self::ClockDiffers { .. }
+            | Self::ClockRejected { .. }
+            | Self::CertificateExpired { .. }
+            | Self::SessionRejected { .. }
             | Self::NodeUnknown
             | Self::MemoryLow { .. }
             | Self::DiskLow { .. }

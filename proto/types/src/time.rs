@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// durations stays far from overflow.
 pub const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// Two clocks agree if they differ by no more than this. Hosts without NTP drift by about a minute in a month.
+pub const CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
+
 /// Milliseconds since the Unix epoch.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -16,6 +19,8 @@ pub struct Timestamp(u64);
 
 impl Timestamp {
     pub const EPOCH: Timestamp = Timestamp(0);
+    /// The start of 2025, which is before the first release. Hosts without a battery boot with earlier dates.
+    pub const EARLIEST_PLAUSIBLE: Timestamp = Timestamp(1_735_689_600_000);
     /// Last moment of the year 9999. The string form of later times would need another digit.
     pub const MAX: Timestamp = Timestamp(253_402_300_799_999);
 
@@ -34,6 +39,18 @@ impl Timestamp {
     #[must_use]
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
+    /// Returns the time that is `span` before this one, or the epoch.
+    #[must_use]
+    pub fn minus(self, span: Duration) -> Timestamp {
+        Timestamp::EPOCH + self.since(Timestamp::EPOCH + span)
+    }
+
+    /// Returns whether a clock that showed this time was ahead of the one that shows `now`.
+    #[must_use]
+    pub fn is_ahead_of(self, now: Timestamp) -> bool {
+        self.since(now) > CLOCK_TOLERANCE
     }
 }
 

@@ -199,6 +199,10 @@ impl Problem {
         let name = &self.subject.name;
         match &self.cause {
             Cause::NodeDown => format!("{name} is down"),
+            Cause::ClockDiffers { node, .. } => format!("the clocks of {name} and {node} differ"),
+            Cause::ClockRejected { .. } => format!("a wrong clock keeps {name} down"),
+            Cause::CertificateExpired { .. } => format!("the certificate of {name} has expired"),
+            Cause::SessionRejected { .. } => format!("the leader rejects {name}"),
             Cause::EngineUnavailable { .. } => format!("the engine of {name} is unavailable"),
             Cause::ManagerUnreachable => format!("the manager on {name} does not respond"),
             Cause::DiskLow { .. } | Cause::ManagerDiskFull => {

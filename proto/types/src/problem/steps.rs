@@ -36,6 +36,17 @@ impl Problem {
             Cause::RootRotationBlocked { nodes } => Step::outside("start the daemon there")
                 .or(Step::run("give up those nodes with", volume_steps::removal(nodes))),
             Cause::NodeDown => Step::outside("start its host and its daemon").or(self.node_removal()),
+            Cause::ClockDiffers { node, .. } => Step::outside("correct the clock of its host")
+                .or(Step::outside(format!("correct that of {node}"))),
+            Cause::ClockRejected { .. } => Step::outside("correct the clock of its host")
+                .or(Step::outside("correct that of the leader")),
+            Cause::CertificateExpired { .. } => Step::run("run", muster("leave --force").on_node(name))
+                .then(self.node_removal())
+                .then(Step::read("get a command from", muster("join-token worker")))
+                .then(Step::outside("run that on its host")),
+            Cause::SessionRejected { .. } => {
+                Step::outside("remove that reason").or(self.node_removal())
+            }
             Cause::NodeCloned { nodes } => {
                 let clone = nodes.first().map_or("the clone", String::as_str);
                 Step::read("get a command from", muster("join-token worker"))

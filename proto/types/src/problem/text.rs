@@ -35,6 +35,12 @@ impl Problem {
                 verb("is", "are")
             ),
             Cause::NodeDown => "it is down".to_owned(),
+            Cause::ClockDiffers { node, detail } => format!("its clock is {detail} that of {node}"),
+            Cause::ClockRejected { detail } => with("its clock or the leader's is wrong, so it is down", detail),
+            Cause::CertificateExpired { expires_at } => format!(
+                "the leader rejects its certificate, which expired at {expires_at}, too long ago to be renewed"
+            ),
+            Cause::SessionRejected { detail } => with("its daemon runs, and the leader rejects it", detail),
             Cause::EngineUnavailable { detail } => with("its engine is unavailable", detail),
             Cause::NetworksUnavailable { detail } => with("it cannot run tasks in networks", detail),
             Cause::NodeDegraded { detail } => detail.clone(),
