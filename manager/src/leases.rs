@@ -91,9 +91,13 @@ impl Leases {
         }
     }
 
-    /// Starts no plan, because an observation moves no task.
+    /// Starts a plan only for stalled tasks, because nothing else in an observation moves a task.
     pub(crate) fn observe(&self, node: NodeId, observation: &Arc<NodeObservation>) {
-        self.ledger().observe(node, observation);
+        let mut ledger = self.ledger();
+        if ledger.observe(node, observation) {
+            self.0.changed.notify_one();
+            self.publish(&ledger);
+        }
     }
 
     /// Records what a node has reported about its standbys, in response to a request that was sent at `at`.

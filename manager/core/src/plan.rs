@@ -48,6 +48,7 @@ pub mod schedule;
 pub mod shutdown;
 mod slot;
 mod slot_state;
+pub(crate) mod stall;
 pub(crate) mod unplaceable;
 mod update;
 mod view;

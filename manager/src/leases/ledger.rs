@@ -232,14 +232,21 @@ impl Ledger {
         *self = Self::default();
     }
 
-    pub(super) fn observe(&mut self, node: NodeId, observation: &Arc<NodeObservation>) {
-        if self
-            .leading
-            .as_ref()
-            .is_some_and(|leading| leading.known.contains(&node))
-        {
-            self.liveness.observe(node, observation);
+    /// Returns true if the node's stalled tasks have changed.
+    pub(super) fn observe(&mut self, node: NodeId, observation: &Arc<NodeObservation>) -> bool {
+        let leading = self.leading.as_ref();
+        if !leading.is_some_and(|leading| leading.known.contains(&node)) {
+            return false;
         }
+        let has_changed = match self.liveness.observation(node) {
+            Some(earlier) => earlier.stalled_tasks != observation.stalled_tasks,
+            None => !observation.stalled_tasks.is_empty(),
+        };
+        self.liveness.observe(node, observation);
+        if has_changed {
+            self.changed.insert(node);
+        }
+        has_changed
     }
 
     pub(super) fn note_standby(&mut self, node: NodeId, report: StandbyReport, at: Timestamp) {

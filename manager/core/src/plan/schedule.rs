@@ -16,6 +16,7 @@
 //! template. Changed nodes alone are examined again. Only the rankings of a few services are kept,
 //! so callers should finish with one service before the next.
 
+mod elsewhere;
 mod explain;
 mod filter;
 mod focus;

@@ -34,6 +34,7 @@ use super::{
     rollout,
     schedule::StartCondition,
     slot_state::{ClassifiedSlot, exited_unready, has_run_to_completion},
+    stall,
     view::{ClassifiedTask, SlotView, waited_for_the_planner},
 };
 use crate::{services::task_steps, volumes};
@@ -76,6 +77,9 @@ pub(super) fn fill(
         }
         Some(_) if budget.gave_away(view.slot) => wait_for_turn(pass, view),
         Some(keeper) => {
+            if replace_stalled(pass, service, view, &keeper) {
+                return;
+            }
             release(pass, service, view, &keeper);
             retire(
                 pass,
@@ -85,6 +89,28 @@ pub(super) fn fill(
         }
         None => start_attempt(pass, service, view, goal, budget),
     }
+}
+
+/// Gives up a keeper that has stalled, and creates its successor on another node. Returns false if the keeper stays.
+fn replace_stalled(
+    pass: &mut PlanPass<'_, '_>,
+    service: &Service,
+    view: &SlotView<'_>,
+    keeper: &Task,
+) -> bool {
+    let Some((node, start)) = stall::successor(pass, service, view, keeper) else {
+        return false;
+    };
+    let next = NextTask {
+        template: keeper.template_version,
+        start,
+        restarts: keeper.restarts.clone(),
+    };
+    let id = pass.create(service, view.slot, next);
+    pass.draft.place(id, Ok(node));
+    retire(pass, view.current().filter(|task| !may_serve(task)));
+    pass.again.insert(service.id);
+    true
 }
 
 /// Stops the tasks whose volumes an operation holds, or a drain keeps. Their successor is created at once, so the slot

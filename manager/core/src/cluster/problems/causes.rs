@@ -142,7 +142,15 @@ fn has_effects(cause: &Cause) -> bool {
 }
 
 fn stops_tasks(cause: &Cause) -> bool {
-    matches!(cause, Cause::NodeDown | Cause::EngineUnavailable { .. })
+    matches!(
+        cause,
+        Cause::NodeDown
+            | Cause::EngineUnavailable { .. }
+            | Cause::DiskFailed {
+                stops_node: true,
+                ..
+            }
+    )
 }
 
 impl<'a> CauseFinder<'a> {

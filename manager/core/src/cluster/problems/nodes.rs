@@ -12,6 +12,7 @@ use muster_types::{
 use super::{LeaderFacts, ManagerHealth};
 use crate::{
     cluster::drain::DrainJudge,
+    plan::stall::{self, StallCause},
     services::progress::{BLOCKED_MAX, Down},
     state::State,
 };
@@ -48,11 +49,11 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
         if is_drained {
             problems.extend(drain(state, down, node, facts.now).map(problem));
         } else if !facts.liveness.shutting_down().contains(&node.id) {
-            problems.extend(
-                described(node, facts, needs_networks)
-                    .into_iter()
-                    .map(problem),
-            );
+            let causes = described(node, facts, needs_networks)
+                .into_iter()
+                .chain(failed_disks(node, facts))
+                .chain(stalled_tasks(state, node, facts));
+            problems.extend(causes.map(problem));
         }
     }
     problems
@@ -116,6 +117,37 @@ fn drain(state: &State, down: &Down, node: &Node, now: Timestamp) -> Option<Prob
     })
 }
 
+fn is_stopped_by_disk(node: &Node, facts: &LeaderFacts<'_>) -> bool {
+    let observation = facts.liveness.observation(node.id);
+    observation.is_some_and(|observed| observed.failed_disks.iter().any(|disk| disk.stops_node))
+}
+
+fn failed_disks(node: &Node, facts: &LeaderFacts<'_>) -> Vec<ProblemCause> {
+    let observation = facts.liveness.observation(node.id);
+    let disks = observation
+        .iter()
+        .flat_map(|observed| &observed.failed_disks);
+    disks
+        .map(|disk| ProblemCause::DiskFailed {
+            detail: disk.to_string(),
+            volumes: disk.volumes.clone(),
+            stops_node: disk.stops_node,
+        })
+        .collect()
+}
+
+/// Reports a node that claims to work, and does not get on with a task. A task that was given up counts until the node
+/// confirms its stop.
+fn stalled_tasks(state: &State, node: &Node, facts: &LeaderFacts<'_>) -> Option<ProblemCause> {
+    let task = state.tasks_of_node(node.id).find(|task| {
+        stall::find(state, facts.liveness, task)
+            .is_some_and(|(cause, due)| cause != StallCause::NodeUnable && due <= facts.now)
+    })?;
+    Some(ProblemCause::NodeDegraded {
+        detail: format!("it makes no progress with task {}", task.name()),
+    })
+}
+
 /// Returns the problems that the node's agent has reported.
 fn described(node: &Node, facts: &LeaderFacts<'_>, needs_networks: bool) -> Vec<ProblemCause> {
     let Some(description) = &node.description else {
@@ -124,6 +156,8 @@ fn described(node: &Node, facts: &LeaderFacts<'_>, needs_networks: bool) -> Vec<
     let mut causes = Vec::new();
     match description.engine_health.clone() {
         EngineHealth::Ok => {}
+        // The problem of that disk has the cause and the way out.
+        EngineHealth::Unavailable(_) if is_stopped_by_disk(node, facts) => {}
         EngineHealth::Unavailable(detail) => {
             causes.push(ProblemCause::EngineUnavailable { detail })
         }
