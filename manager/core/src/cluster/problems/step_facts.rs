@@ -23,10 +23,7 @@ pub(super) fn add(state: &State, leader: &LeaderFacts<'_>, problems: &mut [Probl
 }
 
 fn of_node(state: &State, leader: &LeaderFacts<'_>, problem: &Problem) -> Option<StepFacts> {
-    if !matches!(
-        problem.cause,
-        ProblemCause::NodeDown | ProblemCause::SessionRejected { .. }
-    ) {
+    if !problem.cause.is_node_down() {
         return None;
     }
     let mut names = leader.node_names.iter();
