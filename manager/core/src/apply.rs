@@ -8,6 +8,7 @@
 
 mod access;
 mod attach;
+mod clock;
 mod credentials;
 mod deployment_guard;
 mod dns;
@@ -301,6 +302,10 @@ fn dispatch(
             address,
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
+        Command::SetClockBack { to } => {
+            clock::set_back(state, *to, touched);
+            stamp.version()
+        }
         Command::NoteMemory(estimates) => {
             crate::services::memory::commit(state, estimates);
             stamp.version()

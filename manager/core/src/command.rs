@@ -247,6 +247,10 @@ pub enum Command {
     NoteLastSeen {
         nodes: Vec<(NodeId, Option<Timestamp>)>,
     },
+    /// Sets the state's time back to the leader's clock, with every stored time that is later.
+    SetClockBack {
+        to: Timestamp,
+    },
     /// Records how many bytes of memory one task of each of these services uses.
     NoteMemory(Vec<(ServiceId, u64)>),
     /// Records that somebody has started a process in a task's container. Changes no object. It

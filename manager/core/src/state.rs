@@ -19,6 +19,7 @@ mod stacks;
 mod standbys;
 mod tables;
 mod task_table;
+pub(crate) mod times;
 mod volumes;
 
 pub use self::{
@@ -91,7 +92,7 @@ pub struct LogPosition {
 pub struct State {
     /// Position of the last applied entry.
     pub(crate) applied: LogPosition,
-    /// Time of that entry. It never goes backwards.
+    /// Time of that entry. Only [`crate::command::Command::SetClockBack`] makes it go backwards.
     pub(crate) stamped: Timestamp,
     pub(crate) cluster: Option<Cluster>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,

@@ -124,6 +124,9 @@ pub fn announcement(problem: &Problem) -> (String, AnnouncedProblem) {
 
 impl ProblemTracker {
     pub fn observe(&mut self, problems: &[Problem], knows_all_nodes: bool, now: Timestamp) {
+        if now < self.now {
+            self.set_back(now);
+        }
         self.informed_at = self.informed_at.or(Some(now)).filter(|_| knows_all_nodes);
         self.began_at = self.began_at.filter(|at| *at <= now).or(Some(now));
         for (id, problem) in problems
@@ -157,6 +160,16 @@ impl ProblemTracker {
         self.seen.retain(|_, one| {
             one.seen_at <= now && now.since(one.seen_at) < EPISODE_GAP_MAX + RECOVERY_TIME
         });
+    }
+
+    /// Lets no delay count from a time after `now`.
+    fn set_back(&mut self, now: Timestamp) {
+        self.informed_at = self.informed_at.map(|at| at.min(now));
+        for tracked in self.seen.values_mut() {
+            tracked.since = tracked.since.min(now);
+            tracked.worsened_at = tracked.worsened_at.map(|at| at.min(now));
+            tracked.episode.began_at = tracked.episode.began_at.min(now);
+        }
     }
 
     fn episode_of(&self, id: &str, now: Timestamp) -> Episode {

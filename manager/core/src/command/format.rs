@@ -37,7 +37,7 @@ fn waits_for_last_manager(command: &Command) -> bool {
             is_new_spec(spec)
         }
         Command::CreateNetwork { spec, .. } => is_new_network(spec),
-        Command::Stack(StackCommand::Home { .. }) => true,
+        Command::SetClockBack { .. } | Command::Stack(StackCommand::Home { .. }) => true,
         Command::Stack(command) => release_parts(command).iter().any(is_new_part),
         Command::Access(command) => matches!(**command, AccessCommand::ConfirmToken { .. }),
         Command::Volumes(command) => is_new_volume_command(command),

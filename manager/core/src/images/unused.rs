@@ -8,13 +8,17 @@ use std::{
     time::Duration,
 };
 
-use muster_types::{cluster_image::ClusterImage, task::TaskSpec};
+use muster_types::{cluster_image::ClusterImage, task::TaskSpec, time::Timestamp};
 
 use super::{UNTAGGED, cluster_digest, users};
 use crate::{command::PruneScope, state::State};
 
 /// Time for which an unused image stays. The cluster may have the only copy, so this outlasts a holiday.
 pub const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
+
+/// The leader checks every few minutes. If it finds an image this long past its time, then the clock has jumped or the
+/// cluster was off, and the time begins again.
+const LATENESS_MAX: Duration = Duration::from_hours(1);
 
 /// Returns the images that remain after pruning.
 #[must_use]
@@ -27,6 +31,9 @@ pub fn pruned(state: &State, scope: PruneScope) -> Vec<ClusterImage> {
         for image in &mut images {
             let since = image.unused_since.unwrap_or(now).min(now);
             image.unused_since = (!is_used(image)).then_some(since);
+        }
+        if state.uses_current_format() {
+            restart_after_gap(&mut images, now);
         }
     }
     let latest: BTreeMap<&str, usize> = (state.images().iter().enumerate())
@@ -55,6 +62,22 @@ pub fn pruned(state: &State, scope: PruneScope) -> Vec<ClusterImage> {
         })
         .map(|(_, image)| image.clone())
         .collect()
+}
+
+/// Restarts the time of the images whose end no pass has seen. The latest image of a name waits for the others, so the
+/// images of a name are judged together.
+fn restart_after_gap(images: &mut [ClusterImage], now: Timestamp) {
+    let is_on_time = |since: Timestamp| now.since(since) <= KEPT_FOR + LATENESS_MAX;
+    let names_on_time: BTreeSet<String> = images
+        .iter()
+        .filter(|image| image.unused_since.is_some_and(is_on_time))
+        .map(|image| image.name.clone())
+        .collect();
+    for image in images {
+        if image.unused_since.is_some() && !names_on_time.contains(&image.name) {
+            image.unused_since = Some(now);
+        }
+    }
 }
 
 /// Restarts the time for which the image of a removed service counts as unused. The service may have been created and

@@ -290,7 +290,7 @@ pub fn due(
             && row
                 .issued
                 .as_ref()
-                .is_none_or(|stand_in| stand_in.last_third() <= now)
+                .is_none_or(|stand_in| stand_in.last_third() <= now || stand_in.is_premature(now))
         {
             due.push((CertificateWork::SignStandIn, (*host).to_owned(), row));
             continue;
@@ -298,7 +298,12 @@ pub fn due(
         let Ok(at) = next_attempt(routing, host, need, &row) else {
             continue;
         };
-        let work = match (at <= now, need.issuer == CertificateIssuer::Local) {
+        let is_premature = row
+            .issued
+            .as_ref()
+            .is_some_and(|issued| issued.is_premature(now));
+        let is_due = at <= now || is_premature && need.issuer == CertificateIssuer::Local;
+        let work = match (is_due, need.issuer == CertificateIssuer::Local) {
             (true, true) => CertificateWork::SignLocally,
             (true, false) if need.needs_dns => CertificateWork::OrderByDns,
             (true, false) => CertificateWork::Order,
@@ -331,6 +336,12 @@ pub fn due(
 }
 
 impl StoredCertificate {
+    /// Returns whether a leader whose clock was ahead has signed it. The dates of other authorities are right.
+    fn is_premature(&self, now: Timestamp) -> bool {
+        self.issuer == CertificateIssuer::Local
+            && (Timestamp::EARLIEST_PLAUSIBLE..self.not_before).contains(&now)
+    }
+
     fn is_expiring(&self, now: Timestamp) -> bool {
         self.not_after <= now + EXPIRY_NOTICE && self.last_third() <= now
     }

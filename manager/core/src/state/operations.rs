@@ -30,10 +30,10 @@ pub struct Operations {
     pub drains: BTreeMap<NodeId, VolumeDrain>,
     pub left_behind: Vec<LeftCopy>,
     pub stores: BTreeMap<String, BackupStore>,
-    volume_backups: BTreeMap<String, BackupRecord>,
-    state_backups: BTreeMap<String, BackupRecord>,
+    pub(super) volume_backups: BTreeMap<String, BackupRecord>,
+    pub(super) state_backups: BTreeMap<String, BackupRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    verifications: BTreeMap<String, BackupRecord>,
+    pub(super) verifications: BTreeMap<String, BackupRecord>,
     /// Set while a restored cluster keeps out of the way of its original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<OriginalCluster>,

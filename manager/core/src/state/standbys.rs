@@ -15,12 +15,12 @@ const LOST_PERIODS_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Standbys {
-    rows: BTreeMap<StandbyId, Standby>,
+    pub(super) rows: BTreeMap<StandbyId, Standby>,
     /// The nodes that have kept the same copy before each row.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     former_nodes: BTreeMap<StandbyId, BTreeSet<NodeId>>,
     /// The latest lost period of each former primary, oldest first, by the name of the volume.
-    lost_periods: BTreeMap<String, Vec<LostPeriod>>,
+    pub(super) lost_periods: BTreeMap<String, Vec<LostPeriod>>,
 }
 
 impl Standbys {

@@ -23,7 +23,7 @@ type Copies = BTreeMap<NodeId, VolumeCopy>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Volumes {
-    rows: BTreeMap<String, Volume>,
+    pub(super) rows: BTreeMap<String, Volume>,
     copies: BTreeMap<String, Copies>,
     /// Nodes that have reported since the last recovery.
     surveyed: BTreeSet<NodeId>,

@@ -454,6 +454,7 @@ fn membership() -> impl Strategy<Value = Command> {
         (token(), others).prop_map(|(token, others)| Command::CreateToken { token, others }),
         authority().prop_map(|authority| Command::RotateRoot { authority }),
         Just(Command::FinishRootRotation),
+        at().prop_map(|to| Command::SetClockBack { to }),
         prop::option::of(Just(SealedContent::new(vec![1]))).prop_map(Command::SetUnlockKey),
         index().prop_map(|version| Command::UpdateCluster {
             version: Version(version),
@@ -682,6 +683,7 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         | Command::SetUnlockKey(_)
         | Command::NoteLastSeen { .. }
         | Command::NoteMemory(_)
+        | Command::SetClockBack { .. }
         | Command::Keys(_)
         | Command::NoteExec { .. }
         | Command::AdoptFormat(_)

@@ -151,6 +151,7 @@ impl AuditScope {
             | Command::DescribeNode { .. }
             | Command::NoteLastSeen { .. }
             | Command::NoteMemory(_)
+            | Command::SetClockBack { .. }
             | Command::NoteExec { .. }
             | Command::AdoptFormat(_)
             | Command::Keys(_)

@@ -77,6 +77,7 @@ impl PriorRows {
             | Command::MoveTasks { .. }
             | Command::NoteExec { .. }
             | Command::NoteMemory(_)
+            | Command::SetClockBack { .. }
             | Command::Keys(_)
             | Command::Execute { .. } => PriorRows::Nothing,
         }
