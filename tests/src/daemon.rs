@@ -40,6 +40,24 @@ pub struct CommandOutput {
     pub stderr: String,
 }
 
+impl CommandOutput {
+    /// Panics if an error of the command advises a flag that the command does not have.
+    fn checked(args: &[&str], output: std::process::Output) -> Self {
+        let stderr = String::from_utf8(output.stderr).expect("muster prints text");
+        let words: Vec<String> = args.iter().map(ToString::to_string).collect();
+        let foreign = muster_cli::app::advice::foreign_flags_in_errors(&words, &stderr);
+        assert!(
+            foreign.is_empty(),
+            "muster {args:?} has no {foreign:?}: {stderr}"
+        );
+        Self {
+            status: output.status,
+            stdout: String::from_utf8(output.stdout).expect("muster prints text"),
+            stderr,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Daemon {
     process: muster_child_daemon::Daemon,
@@ -254,11 +272,7 @@ impl Daemon {
     #[must_use]
     pub fn run(&self, args: &[&str]) -> CommandOutput {
         let output = self.muster(args).output().expect("muster runs");
-        CommandOutput {
-            status: output.status,
-            stdout: String::from_utf8(output.stdout).expect("muster prints text"),
-            stderr: String::from_utf8(output.stderr).expect("muster prints text"),
-        }
+        CommandOutput::checked(args, output)
     }
 
     /// Runs a command that must succeed, and returns its output.
@@ -281,11 +295,7 @@ impl Daemon {
         stdin.write_all(input.as_bytes()).expect("muster reads");
         drop(stdin);
         let output = child.wait_with_output().expect("muster runs");
-        CommandOutput {
-            status: output.status,
-            stdout: String::from_utf8(output.stdout).expect("muster prints text"),
-            stderr: String::from_utf8(output.stderr).expect("muster prints text"),
-        }
+        CommandOutput::checked(args, output)
     }
 
     /// Runs a command that must fail with exit code 1, and returns its error message.

@@ -802,7 +802,8 @@ async fn a_host_name_that_is_too_long_is_rejected_in_words() {
     assert_eq!(rejected.state, Rejected, "{error}");
     assert!(
         error.ends_with(
-            "is longer than 63 characters; shorten it with `muster service update --hostname`"
+            "is longer than 63 characters; shorten it with `muster service update --hostname NAME SERVICE`, \
+             or hostname in the Compose file"
         ),
         "{error}"
     );

@@ -42,6 +42,10 @@ impl StandaloneCommands for Client {
         option_env!("MUSTER_COMMIT")
     }
 
+    fn has_daemon(&self) -> bool {
+        false
+    }
+
     fn daemon(&self, _: standalone::daemon::Args) -> Result<(), Error> {
         reject("daemon")
     }

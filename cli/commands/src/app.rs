@@ -1,6 +1,7 @@
 //! Parses the whole command line and passes each command to its module.
 
 mod accept;
+pub mod advice;
 mod command_line;
 mod completion;
 pub(crate) mod help;
@@ -23,12 +24,16 @@ use crate::{
         standalone::{self, StandaloneCommands},
         stats, status, token, unlock_key, volume,
     },
-    connect::{Consent, Host},
+    connect::{Consent, Host, UserMachine},
     context::Context,
     environment::CommandEnvironment,
     error::Error,
     flags,
-    out::Out,
+    out::{
+        Out,
+        audience::{self, Audience, RemoteDaemon},
+    },
+    spec::words,
 };
 
 #[derive(Debug, Parser)]
@@ -74,6 +79,9 @@ struct App {
     removes: bool,
     #[arg(skip)]
     consent: Consent,
+    /// The names of the commands, outermost first.
+    #[arg(skip)]
+    path: Vec<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -203,8 +211,14 @@ pub fn run(
         };
     }
     match parse(&mut words, out) {
-        Ok(app) => {
+        Ok(mut app) => {
             let outcome = app.host(environment).and_then(|mut host| {
+                out.audience = app.audience(&host);
+                host.user_machine = match app.command {
+                    Command::DialStdio(_) => UserMachine::Remote,
+                    _ if standalone.has_daemon() => UserMachine::Local,
+                    _ => UserMachine::ClientOnly,
+                };
                 host.consent = app.consent;
                 if let Some(name) = host.context.as_ref().filter(|_| app.removes) {
                     out.note(format_args!("in context {name}"));
@@ -220,9 +234,7 @@ pub fn run(
 
 fn exit_code(outcome: Result<(), Error>, out: &mut Out) -> u8 {
     let Err(error) = outcome else { return 0 };
-    if let Some(text) = error.shown() {
-        out.note(text);
-    }
+    out.error(&error);
     error.exit_code()
 }
 
@@ -251,6 +263,7 @@ fn parse_long_lived(words: &[OsString]) -> Option<App> {
         project: ProjectFlags::default(),
         removes: false,
         consent: Consent::default(),
+        path: Vec::new(),
         command,
     })
 }
@@ -293,6 +306,7 @@ fn parse(words: &mut Vec<OsString>, out: &mut Out) -> Result<App, u8> {
     app.removes = path
         .last()
         .is_some_and(|verb| ["rm", "prune", "reset", "leave", "down"].contains(&verb.as_str()));
+    app.path = path;
     Ok(app)
 }
 
@@ -331,7 +345,19 @@ impl App {
         if leading.is_empty() {
             return Ok(());
         }
-        let flags = match &mut self.command {
+        let Some(flags) = self.project_flags() else {
+            return Err(Error::Usage(format!(
+                "`muster {0}` takes no -f, -p or other project option before its name; see `muster {0} --help`",
+                path.join(" ")
+            )));
+        };
+        flags.add_leading(leading);
+        Ok(())
+    }
+
+    /// Returns `None` for a command that knows no project.
+    fn project_flags(&mut self) -> Option<&mut ProjectFlags> {
+        Some(match &mut self.command {
             Command::Up(args) => &mut args.project,
             Command::Down(args) => &mut args.project,
             Command::Ps(args) => &mut args.project,
@@ -343,15 +369,27 @@ impl App {
             Command::Exec(args) => &mut args.project,
             Command::Cp(args) => &mut args.project,
             Command::PortForward(args) => &mut args.project,
-            _ => {
-                return Err(Error::Usage(format!(
-                    "`muster {0}` takes no -f, -p or other project option before its name; see `muster {0} --help`",
-                    path.join(" ")
-                )));
-            }
+            _ => return None,
+        })
+    }
+
+    fn audience(&mut self, host: &Host) -> Audience {
+        let is_remote = host.socket().is_none();
+        let cluster_options = match (&self.host, &self.context) {
+            (Some(_), _) => is_remote.then(|| words::join(&["-H".to_owned(), host.to_string()])),
+            (None, Some(name)) => Some(words::join(&["--context".to_owned(), name.clone()])),
+            (None, None) => None,
         };
-        flags.add_leading(leading);
-        Ok(())
+        let project_options = self.project_flags().filter(|flags| !flags.is_empty());
+        Audience {
+            cluster_options,
+            project_options: project_options.map(|flags| words::join(&flags.words())),
+            remote: is_remote.then(|| RemoteDaemon {
+                address: host.to_string(),
+                context: host.context.clone(),
+                is_subject: audience::is_host_command(&self.path.join(" ")),
+            }),
+        }
     }
 
     /// Returns the daemon that the command talks to.

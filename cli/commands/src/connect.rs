@@ -30,7 +30,7 @@ use crate::error::{Error, cause};
 use dial::{DIAL_TIMEOUTS, DialError};
 
 pub use consent::Consent;
-pub use host::{Host, socket};
+pub use host::{Host, UserMachine, socket};
 use muster_proto::access_token::Bearer;
 pub use retrying::RetryingChannel;
 use tonic::body::Body;
@@ -268,10 +268,36 @@ fn unreachable(host: &Host, cause: Option<&DialError>) -> Error {
             "the muster daemon at {host} accepts connections but does not respond; check its log, and restart it if \
              it hangs"
         ),
-        Some(DialError::Io(_)) | None => format!(
-            "cannot reach the muster daemon at {host}: is it running? start it with `muster daemon`, or name another \
-             socket with --host"
-        ),
+        Some(DialError::Io(_)) | None => {
+            let next_step = match host.user_machine {
+                UserMachine::Local => {
+                    "is it running? start it with `muster daemon`, or name another socket with --host"
+                }
+                UserMachine::ClientOnly => {
+                    "this binary has no daemon; reach a cluster with \
+                    `muster context add NAME ssh://HOST` and `muster context use NAME`"
+                }
+                UserMachine::Remote => "start it on that host, or name another manager",
+            };
+            format!("cannot reach the muster daemon at {host}: {next_step}")
+        }
     };
     Error::Failed(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_user_who_has_a_daemon_is_advised_to_start_it() {
+        let advice = |user_machine| {
+            let mut host = Host::usual();
+            host.user_machine = user_machine;
+            unreachable(&host, None).to_string()
+        };
+        assert!(advice(UserMachine::Local).contains("`muster daemon`"));
+        assert!(advice(UserMachine::ClientOnly).ends_with("`muster context use NAME`"));
+        assert!(advice(UserMachine::Remote).contains("on that host"));
+    }
 }

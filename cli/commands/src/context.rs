@@ -92,9 +92,7 @@ impl BatchOutcome {
             Err(Error::BrokenPipe) => Err(Error::BrokenPipe),
             Err(error) => {
                 self.failed = true;
-                if let Some(text) = error.shown() {
-                    out.note(text);
-                }
+                out.error(&error);
                 Ok(())
             }
         }

@@ -1,6 +1,7 @@
 //! The only place that commands write to. Results go to stdout. Progress, warnings and errors go to
 //! stderr, so `id=$(muster service create …)` gets only the id.
 
+pub mod audience;
 pub mod live;
 
 use std::{
@@ -14,7 +15,10 @@ use muster_types::lock::MutexExt;
 
 use crate::{
     error::Error,
-    out::live::{LiveDisplay, TerminalSize},
+    out::{
+        audience::Audience,
+        live::{LiveDisplay, TerminalSize},
+    },
 };
 
 /// Kind of stderr, which decides how progress is shown.
@@ -30,6 +34,7 @@ pub struct Out {
     stdout: Box<dyn Write + Send>,
     stderr: Box<dyn Write + Send>,
     pub screen: Screen,
+    pub audience: Audience,
     /// Returns the size of the terminal behind stderr, which may change.
     size: fn() -> TerminalSize,
     live: LiveDisplay,
@@ -60,6 +65,7 @@ impl Out {
             stdout,
             stderr,
             screen,
+            audience: Audience::default(),
             size: terminal_size,
             live: LiveDisplay::default(),
         }
@@ -82,6 +88,7 @@ impl Out {
                 stdout: to_stdout,
                 stderr: to_stderr,
                 screen,
+                audience: Audience::default(),
                 size,
                 live: LiveDisplay::default(),
             },
@@ -111,12 +118,26 @@ impl Out {
 
     /// Prints a line to stderr, above the live lines. A closed stderr is no reason to fail.
     pub fn note(&mut self, text: impl fmt::Display) {
+        let text = self.addressed(&text.to_string());
         drop(write!(
             self.stderr,
             "{}{text}\n{}",
             self.live.erase(),
             self.live.draw()
         ));
+    }
+
+    /// Prints an error, unless it has no message.
+    pub fn error(&mut self, error: &Error) {
+        if let Some(message) = self.audience.error_message(error) {
+            self.note(message);
+        }
+    }
+
+    /// Adds the user's options to the commands that a message quotes. [`Self::note`] does that by itself.
+    #[must_use]
+    pub fn addressed(&self, message: &str) -> String {
+        self.audience.addressed(message)
     }
 
     /// Returns the number of columns that live lines may have.

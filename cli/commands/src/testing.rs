@@ -4,6 +4,7 @@
 mod documents;
 pub(crate) mod fake;
 pub(crate) mod judged;
+mod messages;
 mod next_steps;
 pub(crate) mod objects;
 mod released;

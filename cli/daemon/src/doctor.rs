@@ -344,8 +344,9 @@ impl ExaminedHost {
         findings.extend(firewalls.bypassed().into_iter().map(warning));
         if advertise::outward_ipv4().is_none() && advertise::outward_ipv6().is_some() {
             findings.push(warning(
-                "containers reach nothing outside the cluster, because they use IPv4 and this host has only an \
-                 IPv6 route out; give it IPv4 through NAT, or run such services with --network host"
+                "containers reach nothing outside the cluster, because they use IPv4 and this host has only \
+                 an IPv6 route out; give it IPv4 through NAT, or run such services with --network host, or \
+                 network_mode: host in the Compose file"
                     .to_owned(),
             ));
         }
@@ -407,7 +408,7 @@ impl ExaminedHost {
 /// Warns on a host that has NVIDIA's driver, whose CDI file relies on hooks.
 fn gpu() -> Option<Finding> {
     let message = "this host has an NVIDIA GPU, which is untested: the hooks of CDI files do not run; \
-                   try `nvidia-smi` in a service with --gpus 1";
+                   try `nvidia-smi` in a service with --gpus 1, or gpus in the Compose file";
     let has_driver = Path::new("/dev/nvidiactl").exists();
     has_driver.then(|| finding(HostCheck::Kernel, Severity::Warning, message))
 }

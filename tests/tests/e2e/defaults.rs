@@ -192,7 +192,7 @@ fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     fails(
         &lab,
         "service update --env-add V=2 several",
-        "save the data with `muster cp`",
+        "save the data with `muster cp ",
     );
 }
 

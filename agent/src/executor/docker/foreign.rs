@@ -249,7 +249,10 @@ mod tests {
         assert_eq!(rejection("my-bridge", 7, None), None);
         for (said, step) in [
             (rejection("default", 0, None), "`docker start shell`"),
-            (rejection("host", 7, None), "without --network host"),
+            (
+                rejection("host", 7, None),
+                "without `docker run --network host`",
+            ),
             (rejection("none", 7, None), "without this flag"),
             (rejection("container:x", 7, None), "connect that one"),
             (

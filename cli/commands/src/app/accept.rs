@@ -6,9 +6,10 @@ use muster_types::consent::{LossKind, LossKinds};
 const ID: &str = "accept";
 
 /// The commands that have the flag.
-const COMMANDS: [&[&str]; 20] = [
+const COMMANDS: [&[&str]; 21] = [
     &["up"],
     &["down"],
+    &["run"],
     &["restart"],
     &["stop"],
     &["start"],

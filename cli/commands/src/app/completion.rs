@@ -207,7 +207,7 @@ async fn names(
         _ => return Err(Error::AlreadyReported),
     };
     let takes_short_names =
-        app::usage::compose::PROJECT_COMMANDS.contains(&group) || group == "port-forward";
+        crate::out::audience::PROJECT_COMMANDS.contains(&group) || group == "port-forward";
     if kind == "SERVICE" && takes_short_names {
         let flags = ProjectFlags {
             project_name: value("-p").or(value("--project-name")).map(str::to_owned),

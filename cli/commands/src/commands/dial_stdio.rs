@@ -100,9 +100,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             ));
         }
     }
-    let socket = connect::open_socket(&Host::at(path.clone()), &path)
-        .await?
-        .into_std()?;
+    let mut host = Host::at(path.clone());
+    host.user_machine = context.host.user_machine;
+    let socket = connect::open_socket(&host, &path).await?.into_std()?;
     socket.set_nonblocking(false)?;
     let sender = socket.try_clone()?;
     std::thread::spawn(move || {

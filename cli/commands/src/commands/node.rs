@@ -66,8 +66,7 @@ impl Daemon {
         };
         let requested = requested.ok_or_else(|| {
             Error::Failed(
-                "this host is in no cluster; start one with `muster init`, or join one with \
-                 `muster join --token TOKEN HOST:PORT`"
+                "the daemon's host is in no cluster, so there is no node self; `muster info` shows its state"
                     .to_owned(),
             )
         })?;

@@ -84,6 +84,28 @@ impl ProjectFlags {
     }
 
     /// Returns whether the flags name a project, in place of that of the working directory.
+    /// Returns the flags as a user types them.
+    pub(crate) fn words(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        let mut add = |flag: &str, value: String| words.extend([flag.to_owned(), value]);
+        for file in &self.file {
+            add("-f", file.display().to_string());
+        }
+        if let Some(name) = &self.project_name {
+            add("-p", name.clone());
+        }
+        if let Some(directory) = &self.project_directory {
+            add("--project-directory", directory.display().to_string());
+        }
+        for file in &self.env_file {
+            add("--env-file", file.display().to_string());
+        }
+        for profile in &self.profile {
+            add("--profile", profile.clone());
+        }
+        words
+    }
+
     fn chooses_project(&self) -> bool {
         self.project_name.is_some() || self.project_directory.is_some() || !self.file.is_empty()
     }

@@ -30,6 +30,10 @@ pub trait StandaloneCommands {
 
     /// Returns the commit that the binary was built from, if it is known.
     fn commit(&self) -> Option<&'static str>;
+    /// Returns false for the binary that is the command line only.
+    fn has_daemon(&self) -> bool {
+        true
+    }
     fn daemon(&self, args: daemon::Args) -> Result<(), Error>;
     fn guard(&self, args: guard::Args) -> Result<(), Error>;
     /// Returns the number of tasks that were stopped.

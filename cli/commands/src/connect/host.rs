@@ -21,6 +21,18 @@ const USUAL_SOCKET: &str = "/run/muster/muster.sock";
 const VARIABLE: &str = "MUSTER_HOST";
 const FORMS: &str = "write ssh://[USER@]HOST[:PORT], https://HOST:PORT or the path of a socket";
 
+/// The machine at which the user is, which decides what to do about a daemon that does not run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum UserMachine {
+    /// This machine, whose binary has the daemon.
+    #[default]
+    Local,
+    /// This machine, whose binary is the command line only.
+    ClientOnly,
+    /// Another machine, from which ssh has started this process.
+    Remote,
+}
+
 /// A local socket, or managers that are tried in turn.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
@@ -33,6 +45,7 @@ pub struct Host {
     /// Keeps ssh from prompting.
     pub(crate) is_batch: bool,
     pub consent: super::Consent,
+    pub user_machine: UserMachine,
     pub(super) connection: Arc<tokio::sync::OnceCell<Daemon>>,
 }
 

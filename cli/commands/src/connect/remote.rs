@@ -78,10 +78,14 @@ pub(super) async fn connect(host: &Host, mut endpoint: Endpoint) -> Result<Daemo
         .connect_with_connector(connector)
         .await
         .map_err(|error| {
-            Error::Failed(cause::<NoManager>(&error).map_or_else(
-                || format!("{host} has closed the connection; try again"),
-                ToString::to_string,
-            ))
+            Error::Failed(match (cause::<NoManager>(&error), &host.context) {
+                (None, _) => format!("{host} has closed the connection; try again"),
+                (Some(why), Some(name)) if host.remotes.len() == 1 => format!(
+                    "{why}\ncontext {name} has no other host; if the cluster has more managers, add them with \
+                     `muster context update {name} {host} ADDRESS`"
+                ),
+                (Some(why), _) => why.to_string(),
+            })
         })?;
     Ok(token
         .iter()

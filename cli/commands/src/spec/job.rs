@@ -28,8 +28,8 @@ pub(super) fn apply(flag: Option<u32>, spec: &mut ServiceSpec) -> Result<(), Err
     let Some(max) = flag else { return Ok(()) };
     let Mode::ReplicatedJob { max_concurrent, .. } = &mut spec.mode else {
         return Err(Error::Usage(format!(
-            "--max-concurrent is only for replicated jobs, and {} is none; leave it out, or create the service with \
-             --mode replicated-job",
+            "--max-concurrent is only for replicated jobs, and {} is none; leave it out, or create a job \
+             with `muster service create --mode replicated-job IMAGE`",
             spec.name
         )));
     };

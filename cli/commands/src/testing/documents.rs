@@ -12,13 +12,13 @@ use clap::error::ErrorKind;
 
 use crate::{app, flags};
 
-fn markdown_files(directory: &Path, found: &mut Vec<PathBuf>) {
+pub(super) fn files_with_extension(directory: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).expect("a directory of the repository") {
         let path = entry.expect("an entry of it").path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() && name != "target" && !name.starts_with('.') {
-            markdown_files(&path, found);
-        } else if path.extension().is_some_and(|ending| ending == "md") {
+            files_with_extension(&path, extension, found);
+        } else if path.extension().is_some_and(|ending| ending == extension) {
             found.push(path);
         }
     }
@@ -146,7 +146,7 @@ fn wrong_commands_in_a_document_are_found() {
 fn commands_in_documents_parse() {
     let mut files = Vec::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
-    markdown_files(root.expect("the workspace"), &mut files);
+    files_with_extension(root.expect("the workspace"), "md", &mut files);
     assert!(files.iter().any(|file| file.ends_with("docs/services.md")));
     let mut parser = flags::alike(app::plain());
     let mut found = Vec::new();

@@ -225,7 +225,7 @@ pub(crate) fn run_within(
     ];
     args.extend(crate::spec::words::split(line).expect("the line can be split"));
     let code = crate::run(
-        args.into_iter().map(Into::into),
+        args.iter().map(Into::into),
         &mut out,
         environment,
         &crate::testing::NoStandaloneCommands,
@@ -233,6 +233,12 @@ pub(crate) fn run_within(
 
     drop(stop);
     server.join().expect("the fake daemon exits");
+    let foreign = crate::app::advice::foreign_flags_in_errors(&args[1..], &stderr.text());
+    assert!(
+        foreign.is_empty(),
+        "`{line}` has no {foreign:?}: {}",
+        stderr.text()
+    );
     let world = fake.world().clone();
     CommandResult {
         code,

@@ -32,7 +32,8 @@ use crate::{
     transport::{access::AccessGateway, manager_addresses::ManagerAddresses},
 };
 
-const NO_CLUSTER: &str = "this host is in no cluster; start one with `muster init`, or join one with `muster join --token TOKEN HOST:PORT`";
+const NO_CLUSTER: &str = "this host is in no cluster; start one with `muster init`, or join one with \
+                          `muster join --token TOKEN HOST:PORT`";
 const BETWEEN: &str = "this node's manager is stopping; repeat the command in a moment";
 
 #[derive(Clone)]

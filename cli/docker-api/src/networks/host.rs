@@ -145,7 +145,7 @@ pub(super) async fn call_engine(
     let Engine::Docker(socket) = api.daemon.engine().await else {
         return Err(ApiError::not_implemented(
             "this host has no Docker Engine, and its local networks are read-only; create a \
-             network of the cluster with `--driver overlay`",
+             network of the cluster with `docker network create --driver overlay`",
         ));
     };
     let mut request = Request::new(response::whole(body));

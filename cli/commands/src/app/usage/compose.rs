@@ -3,11 +3,7 @@
 use clap::Command;
 
 use super::split_at_command;
-
-/// The commands that Docker Compose has under the same names, and that know the project.
-pub(crate) const PROJECT_COMMANDS: [&str; 10] = [
-    "up", "down", "ps", "logs", "exec", "run", "restart", "stop", "start", "cp",
-];
+use crate::out::audience::PROJECT_COMMANDS;
 
 /// Returns the position of the word `compose`, if one of [`PROJECT_COMMANDS`] follows it. `words` exclude the
 /// binary's name.

@@ -61,7 +61,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         Format::Template(template) => context
             .out
             .line(object::rendered(template, &view(&host, &cluster))?),
-        Format::Table => context.out.bytes(render_text(&host, &cluster).as_bytes()),
+        Format::Table => {
+            let is_local = context.host.socket().is_some();
+            context
+                .out
+                .bytes(render_text(&host, &cluster, is_local).as_bytes())
+        }
         Format::TableOf(_) => Err(flag::no_table("info")),
     }
 }
@@ -216,7 +221,7 @@ fn expiry(membership: &v1::Member) -> Option<Timestamp> {
         .map(Timestamp::from_millis)
 }
 
-fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo) -> String {
+fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo, is_local: bool) -> String {
     let mut lines = Lines::new();
     lines
         .heading("Daemon")
@@ -233,10 +238,12 @@ fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo) -> String {
         lines.under("Engine trouble", trouble);
     }
     let Some(membership) = &host.membership else {
-        lines.top(
-            "Cluster",
-            "none; start one with `muster init`, or join one with `muster join --token TOKEN HOST:PORT`",
-        );
+        let state = if is_local {
+            "none; start one with `muster init`, or join one with `muster join --token TOKEN HOST:PORT`"
+        } else {
+            "none"
+        };
+        lines.top("Cluster", state);
         return lines.text();
     };
     lines

@@ -90,7 +90,7 @@ pub struct Args {
     #[arg(long, value_enum, default_value_t, value_name = "IMAGES")]
     pull: PullPolicy,
     /// Remove the services of the stack that the files do not have
-    #[arg(long)]
+    #[arg(long, visible_alias = "prune")]
     remove_orphans: bool,
     /// Start even if data of Docker Compose on these nodes cannot be found or used
     #[arg(long, value_name = "NODES", value_delimiter = ',')]

@@ -31,6 +31,7 @@ pub struct Args {
     /// Id from `muster stack backups`, or latest for the latest backup of all volumes
     #[arg(
         long,
+        visible_alias = "from",
         value_name = "BACKUP",
         default_value = "latest",
         value_parser = clap::builder::NonEmptyStringValueParser::new()

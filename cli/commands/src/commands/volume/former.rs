@@ -79,7 +79,7 @@ impl Daemon {
         if response.former.is_none() {
             return Err(Error::Failed(
                 "nothing was changed: the leader runs a muster that keeps no removed data; upgrade the managers, \
-                 or add --now to delete the data for good"
+                 or delete the data for good with `muster volume rm --now VOLUME`"
                     .to_owned(),
             ));
         }

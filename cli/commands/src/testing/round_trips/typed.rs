@@ -37,7 +37,7 @@ fn a_tip_names_the_equivalent_of_dockers_command_or_flag() {
         (
             "compose watch",
             "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; \
-             `muster stack` has the others",
+             `muster stack --help` lists the others",
         ),
         ("compose pull", "use `muster up --pull always`"),
         (
