@@ -318,7 +318,8 @@ impl Agent {
         let monitor = HostMonitor {
             volumes: context.volumes.clone(),
             confinement: context.confinement.clone(),
-            link: Arc::default(),
+            link: describer.monitor.clone(),
+            deadlines: context.deadlines.clone(),
             agent: handle.clone(),
             executor: config.executor.clone(),
             directory: context.directory.clone(),

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 
 use crate::{
     executor::{EngineDescription, Executor},
+    monitor::MonitorLink,
     volumes::MissingPaths,
 };
 
@@ -43,6 +44,9 @@ pub(crate) struct NodeDescriber {
     /// State of the network process. `None` if this node's containers are simulated.
     networks: Option<watch::Receiver<Option<Status>>>,
     engine_problems: Vec<String>,
+    /// What the engine says of itself.
+    engine_health: EngineHealth,
+    pub(crate) monitor: Arc<MonitorLink>,
     pub(crate) missing_paths: MissingPaths,
     described: watch::Sender<NodeDescription>,
 }
@@ -60,6 +64,7 @@ impl NodeDescriber {
     ) -> Self {
         let engine = executor.describe().await;
         let engine_problems = engine.problems.clone();
+        let engine_health = engine.health.clone();
         let description = NodeDescription {
             devices: crate::devices::describe().await,
             networking: networking.borrow().clone(),
@@ -75,6 +80,8 @@ impl NodeDescriber {
             networking,
             networks,
             engine_problems,
+            engine_health,
+            monitor: Arc::default(),
             missing_paths: MissingPaths::default(),
             described,
         }
@@ -103,6 +110,7 @@ impl NodeDescriber {
     async fn follow(&mut self, shutdown: CancellationToken) {
         let mut next_check = Instant::now() + self.delay();
         let mut missing_paths = self.missing_paths.watch();
+        let mut observation = self.monitor.observation.subscribe();
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -117,6 +125,7 @@ impl NodeDescriber {
                 Ok(()) = self.store_problem.changed() => {}
                 Ok(()) = self.networking.changed() => {}
                 Ok(()) = missing_paths.changed() => {}
+                Ok(()) = observation.changed() => {}
             }
             // `node ls` and `node inspect` show closed ports from these sentences, also in version 0.3.
             let ingress: Vec<String> = self
@@ -125,23 +134,33 @@ impl NodeDescriber {
                 .iter()
                 .map(ToString::to_string)
                 .collect();
-            let store = self.store_problem.borrow_and_update().clone();
             let problems = self
                 .engine_problems
                 .iter()
                 .cloned()
                 .chain(ingress)
-                .chain(store)
                 .chain(self.network_problems())
                 .collect();
             let networking = self.networking.borrow_and_update().clone();
+            let health = self.ability();
             self.publish(|description| {
+                description.engine_health = health;
                 description.problems = problems;
                 description.networking = networking;
                 description.missing_paths =
                     missing_paths.borrow_and_update().keys().cloned().collect();
             });
         }
+    }
+
+    /// Returns whether this node can start tasks. An engine that responds cannot without its disk and the agent's.
+    fn ability(&self) -> EngineHealth {
+        let observation = self.monitor.observation.borrow();
+        let failed_disk = observation.failed_disks.iter().find(|disk| disk.stops_node);
+        let obstacle = failed_disk
+            .map(ToString::to_string)
+            .or_else(|| self.store_problem.borrow().clone());
+        obstacle.map_or_else(|| self.engine_health.clone(), EngineHealth::Unavailable)
     }
 
     /// Changes of these problems are seen at the next check of the engine.
@@ -153,7 +172,7 @@ impl NodeDescriber {
     }
 
     fn delay(&self) -> Duration {
-        match self.described.borrow().engine_health {
+        match self.engine_health {
             EngineHealth::Ok => CHECK_INTERVAL,
             EngineHealth::Unavailable(_) => CHECK_INTERVAL_UNAVAILABLE,
         }
@@ -161,7 +180,7 @@ impl NodeDescriber {
 
     async fn check(&mut self) {
         let engine = self.executor.describe().await;
-        let before = self.described.borrow().engine_health.clone();
+        let before = std::mem::replace(&mut self.engine_health, engine.health.clone());
         match (&before, &engine.health) {
             (EngineHealth::Ok, EngineHealth::Unavailable(why)) => {
                 warn!(%why, "engine unavailable; no tasks start on this node")
@@ -173,10 +192,12 @@ impl NodeDescriber {
         self.engine_problems.clone_from(&engine.problems);
         let devices = crate::devices::describe().await;
         self.missing_paths.recheck().await;
+        let engine_health = self.ability();
         self.publish(|description| {
             let problems = std::mem::take(&mut description.problems);
             let networking = std::mem::take(&mut description.networking);
             *description = NodeDescription {
+                engine_health,
                 problems,
                 networking,
                 devices,

@@ -451,7 +451,8 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
     /// preparation was cancelled before this call.
     async fn list(&self) -> Result<Vec<FoundContainer>>;
 
-    /// Runs a command in the container.
+    /// Runs a command in the container. One that the image lacks has an exit code, and one that takes too long is
+    /// [`ExecutorError::Failed`]. Fails with [`ExecutorError::Unavailable`] if the engine could not run the command.
     async fn exec(
         &self,
         container: &ContainerId,

@@ -7,16 +7,24 @@ mod exposed_ports;
 mod memory;
 mod probes;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use muster_types::observation::{MonitorOrders, NodeObservation};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Handle, confinement::Confinement, dial::Dial, executor::Executor, networks::Networks,
-    task::ContainerDirectory, volumes::Volumes,
+    Handle,
+    confinement::Confinement,
+    dial::Dial,
+    executor::Executor,
+    networks::Networks,
+    task::{ContainerDirectory, StepDeadlines},
+    volumes::Volumes,
 };
+
+/// Interval between two searches for tasks that have missed a deadline.
+const STALL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The values that the monitor and the session exchange.
 #[derive(Debug, Default)]
@@ -31,6 +39,7 @@ pub(crate) struct HostMonitor {
     pub(crate) agent: Handle,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) directory: Arc<ContainerDirectory>,
+    pub(crate) deadlines: StepDeadlines,
     pub(crate) networks: Networks,
     pub(crate) volumes: Volumes,
     pub(crate) confinement: Confinement,
@@ -47,8 +56,16 @@ impl HostMonitor {
             () = self.watch_exposed_ports(), if !is_simulated => {}
             () = self.confinement.run(), if !is_simulated => {}
             () = self.volumes.expire_removed_data(), if !is_simulated => {}
+            () = self.watch_stalls() => {}
             () = self.watch_peers() => {}
             () = self.update_ingress() => {}
+        }
+    }
+
+    async fn watch_stalls(&self) {
+        loop {
+            tokio::time::sleep(STALL_INTERVAL).await;
+            self.publish(|all| &mut all.stalled_tasks, self.deadlines.missed());
         }
     }
 

@@ -307,8 +307,7 @@ impl Roster {
             // The assignments that could not be written may no longer be wanted.
             Err(_unwanted) if self.intake.is_empty() => {}
             Err(error) => {
-                self.store_problem
-                    .send_replace(Some(format!("takes no new tasks: {error}")));
+                self.store_problem.send_replace(Some(error.to_string()));
             }
         }
     }

@@ -7,6 +7,7 @@
 pub(crate) mod actor;
 mod after_error;
 pub(crate) mod context;
+mod deadlines;
 pub(crate) mod directory;
 pub(crate) mod drain;
 #[cfg(test)]
@@ -22,4 +23,4 @@ mod steps;
 mod tests;
 
 pub use self::directory::ContainerCounts;
-pub(crate) use self::{context::Context, directory::ContainerDirectory};
+pub(crate) use self::{context::Context, deadlines::StepDeadlines, directory::ContainerDirectory};

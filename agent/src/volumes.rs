@@ -18,6 +18,7 @@ mod host_files;
 mod host_volumes;
 mod image_volumes;
 mod jobs;
+mod locations;
 mod missing;
 mod mounts;
 mod open_files;
@@ -57,6 +58,7 @@ use self::{
 pub(crate) use self::{
     freeze::Freezes,
     jobs::VolumeJobs,
+    locations::{VolumeLocation, writes_to},
     missing::MissingPaths,
     parts::Moment,
     sizes::measure,
@@ -518,9 +520,11 @@ fn rejected(Claim { name, storage, .. }: &Claim, rejection: VolumeRejection) -> 
 fn disk_error(error: &io::Error) -> ExecutorError {
     let next_step = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on the node's disk",
-        io::ErrorKind::PermissionDenied
-        | io::ErrorKind::ReadOnlyFilesystem
-        | io::ErrorKind::NotFound => {
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "check the node's disk with `muster doctor`, and that its daemon has write access to the volume (see \
+             docs/volumes.md)"
+        }
+        io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound => {
             "run the node's daemon as root, with write access to the engine's volumes (see \
              docs/volumes.md)"
         }

@@ -160,6 +160,17 @@ fn ctime(stat: &Metadata) -> FileTime {
     files::time(stat.ctime(), stat.ctime_nsec())
 }
 
+/// Writes the changed pages of the directory's file system to its disk. A file system that takes no writes fails to, but
+/// its files can no longer change, and they must be able to leave it.
+fn write_back(directory: &File) -> io::Result<()> {
+    let path = files::path_of(directory);
+    match rustix::fs::syncfs(directory) {
+        Ok(()) | Err(Errno::ROFS) => Ok(()),
+        Err(_) if files::trial_write(&path).is_unwritable() => Ok(()),
+        Err(error) => Err(at(&fs::read_link(&path).unwrap_or_default())(error.into())),
+    }
+}
+
 /// Turns the error for a file that has vanished into `None`.
 pub(crate) fn unless_vanished<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -239,7 +250,7 @@ impl Source {
             (_, _) => (path, None),
         };
         Ok(Self {
-            root: File::open(root)?,
+            root: File::open(root).map_err(at(root))?,
             tree,
             single_file,
             last_id: 0,
@@ -305,7 +316,7 @@ impl Source {
     /// Makes one pass while the tasks may write.
     pub(crate) fn pass(&mut self, mirror: &mut impl Mirror, control: &Control) -> io::Result<()> {
         let settled_before = now_minus(SETTLED_AFTER);
-        rustix::fs::syncfs(&self.root)?;
+        write_back(&self.root)?;
         self.run(
             mirror,
             control,

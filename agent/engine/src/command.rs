@@ -1,5 +1,5 @@
 //! A command in a container, which a process of its own runs. The daemon gives it the command as a file
-//! in the container's directory, and its input and output as open files.
+//! (usually in the container's directory), and its input and output as open files.
 
 mod definition;
 mod supervise;
@@ -57,7 +57,7 @@ fn execute(dir: &Path, file: &Path, control: &Control) -> Result<()> {
     let output = supervise::hold_output();
     let (exit, writer) = std::io::pipe().map_err(failed)?;
     let reaper = Reaper::Command(Arc::new(writer.into()));
-    let (pid, terminal) = start(dir, &command, &definition, &started, input, reaper)?;
+    let (pid, terminal) = start(dir, file, &command, &definition, &started, input, reaper)?;
     let exit = File::from(OwnedFd::from(exit));
     let supervisor = Supervisor::new(control, &command, pid, exit, output).map_err(failed)?;
     let carried = terminal.as_ref().map(|terminal| terminal.as_fd());
@@ -69,6 +69,7 @@ fn execute(dir: &Path, file: &Path, control: &Control) -> Result<()> {
 /// Returns the process of the command's reaper, and the command's terminal.
 fn start(
     dir: &Path,
+    command_file: &Path,
     command: &Command,
     definition: &Definition,
     started: &StartedContainer,
@@ -83,7 +84,8 @@ fn start(
         &root,
         command.workdir.as_ref().unwrap_or(&definition.workdir),
     )?;
-    let own = CommandDir::make(dir, &definition.id).map_err(failed)?;
+    let scratch = command_file.parent().unwrap_or(dir);
+    let own = CommandDir::make(dir, scratch, &definition.id).map_err(failed)?;
     let file = own.0.join("process.json");
     let process = spec::command(command, definition, &ids)
         .map_err(|error| Error::failed("cannot run the command", error))?;
@@ -169,8 +171,8 @@ fn check_workdir(root: &Path, workdir: &str) -> Result<()> {
 struct CommandDir(PathBuf);
 
 impl CommandDir {
-    fn make(dir: &Path, id: &str) -> std::io::Result<Self> {
-        let own = Self(dir.join(format!("command-{}", getpid())));
+    fn make(dir: &Path, scratch: &Path, id: &str) -> std::io::Result<Self> {
+        let own = Self(scratch.join(format!("command-{}", getpid())));
         let _ = fs::remove_dir_all(&own.0);
         let state = own.0.join(id);
         fs::create_dir_all(&state)?;

@@ -522,7 +522,7 @@ fn command(engine: &Engine, id: &str, command: &Command) -> (ShimMessage, String
     let dir = engine.containers.dir(id);
     let (control, other) = Control::pair().unwrap();
     let mut child = Process::new(PROGRAM)
-        .args(command.write(&dir, fastrand()).unwrap())
+        .args(command.write(&dir, &dir, fastrand()).unwrap())
         .stdin(other)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

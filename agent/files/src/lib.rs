@@ -8,6 +8,7 @@ mod destination;
 mod handle;
 mod metadata;
 mod space;
+mod trial;
 mod walk;
 
 pub use self::{
@@ -16,5 +17,6 @@ pub use self::{
     handle::{DEPTH_MAX, at, handle, handle_below, path_of},
     metadata::{FileMetadata, FileTime, SELINUX_LABEL, time},
     space::{CHECK_BYTES, check_room, is_disk_full, punch_hole, write_sparse},
+    trial::{TrialWrite, trial_write},
     walk::{WalkStep, WalkedEntry, is_of_kernel, walk},
 };

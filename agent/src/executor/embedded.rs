@@ -208,7 +208,12 @@ fn of_engine(error: muster_engine::Error) -> ExecutorError {
 }
 
 fn of_disk(error: io::Error) -> ExecutorError {
-    ExecutorError::Failed(format!("cannot use the engine's directory: {error}"))
+    let message = format!("cannot use the engine's directory: {error}");
+    // This is the fault of no task, and no task fails for it.
+    if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+        return ExecutorError::Unavailable(message);
+    }
+    ExecutorError::Failed(message)
 }
 
 fn container_state(state: State, address: Option<IpAddr>) -> ContainerState {

@@ -49,6 +49,8 @@ const REPORT_INTERVAL_FIRST: Duration = Duration::from_secs(5);
 pub(crate) enum HealthFinding {
     /// The task has not been ready yet. Holds the reason if it is time to report it.
     Starting(Option<String>),
+    /// The task has not been ready yet, and the engine could not run the probe. Holds the engine's error.
+    NotRun(String),
     Healthy,
     /// A task that was ready is failing. Holds the number of failures in a row and the output of
     /// the last one.
@@ -202,8 +204,8 @@ impl HealthMonitor {
         self.next = may_overlap.then(|| began + HANGS_AFTER.max(self.check.timeout / PROBES_MAX));
     }
 
-    /// Evaluates the response to a probe. Returns `None` if a problem of the engine prevented the
-    /// probe. The wait for the container's exit notices such a problem too.
+    /// Evaluates the response to a probe. A probe that the engine could not run counts
+    /// neither way, so a task that is ready stays ready.
     fn record(
         &mut self,
         CompletedProbe { began, response }: CompletedProbe,
@@ -216,6 +218,10 @@ impl HealthMonitor {
                 (None, String::new())
             }
             ProbeResult::Fail(output) => (Some(ProbeReading::Fail), output),
+            ProbeResult::Unknown(why) if !self.judge.has_passed() => {
+                self.next = Some(now + self.judge.delay());
+                return Some(HealthFinding::NotRun(why));
+            }
             ProbeResult::Unknown(_) => (None, String::new()),
         };
         let verdict = reading.map(|reading| {

@@ -1,4 +1,11 @@
-//! Reports the disks of the daemon and of the engine when they are nearly full, with their largest users.
+//! Watches the disks of the daemon, of the engine and of the volumes. It reports those that take no writes, and those
+//! that are nearly full, with their largest users.
+//!
+//! Three loops find the disks, probe them, and measure their users. None waits for another, so a disk or an engine that
+//! hangs delays no report about the others.
+
+mod places;
+mod probe;
 
 use std::{
     cmp::Reverse,
@@ -6,25 +13,28 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    sync::Mutex,
     time::Duration,
 };
 
 use muster_proto::v1::volume_request::ListFormer;
-use muster_types::observation::{DiskUser, FullDisk};
+use muster_types::{
+    lock::MutexExt,
+    observation::{DiskUser, FullDisk},
+};
 use tokio::{
+    sync::watch,
     task::spawn_blocking,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
+use self::{places::WatchedDisks, probe::DiskProber};
 use super::HostMonitor;
 use crate::volumes::measure;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The engine's directories are looked up once a minute.
+/// The disks are looked up once a minute, and when the tasks or the volumes have changed.
 const PASSES_PER_LOOKUP: u64 = 12;
-/// A disk is nearly full from this share on, unless it is so large that the rest is plenty.
-const USED_PERCENT_MIN: u64 = 85;
-const PLENTY_BYTES: u64 = 10 << 30;
 const USERS_MAX: usize = 5;
 const USER_BYTES_MIN: u64 = 1 << 20;
 /// The users are measured again after this many times the duration of the last measurement.
@@ -38,40 +48,95 @@ struct DiskUsers {
     former: BTreeMap<(u64, String), u64>,
 }
 
+/// What the three loops share.
+#[derive(Debug, Default)]
+struct DiskWatch {
+    disks: watch::Sender<WatchedDisks>,
+    /// By device, and without their users.
+    full: watch::Sender<BTreeMap<u64, FullDisk>>,
+    users: Mutex<DiskUsers>,
+}
+
 impl HostMonitor {
     pub(super) async fn watch_disks(&self) {
+        let shared = DiskWatch::default();
+        tokio::join!(
+            self.find_disks(&shared),
+            self.probe_disks(&shared),
+            self.measure_full_disks(&shared)
+        );
+    }
+
+    async fn find_disks(&self, shared: &DiskWatch) {
+        let of_daemon = self.agent.dir.parent().unwrap_or(&self.agent.dir);
         let mut of_engine = Vec::new();
-        let mut users = DiskUsers::default();
-        let mut due = Instant::now();
+        let mut volumes = Vec::new();
+        // The daemon's disk is watched also if the engine never responds.
+        let disks = WatchedDisks::find(of_daemon.to_owned(), Vec::new(), Vec::new()).await;
+        shared.disks.send_replace(disks);
+        let mut last_users = None;
         for pass in 0_u64.. {
-            if pass.is_multiple_of(PASSES_PER_LOOKUP)
-                && let Ok(Some(dirs)) = timeout(INTERVAL, self.engine_directories()).await
-            {
-                of_engine = dirs;
-            }
-            // The last directory of a device names it.
-            let dirs = of_engine
-                .iter()
-                .map(PathBuf::as_path)
-                .chain(self.agent.dir.parent());
-            let full: BTreeMap<_, _> = dirs
-                .filter_map(|dir| Some((device(dir)?, if_full(dir)?)))
-                .collect();
-            // The measurement can take minutes.
-            self.publish(|all| &mut all.full_disks, with_users(&full, &users));
-            if full.is_empty() {
-                users = DiskUsers::default();
-                due = Instant::now();
-            } else if due <= Instant::now() {
-                let began = Instant::now();
-                users = self
-                    .disk_users(&full, of_engine.first().and_then(|dir| device(dir)))
-                    .await;
-                due = began + began.elapsed() * REST_FACTOR;
-                self.publish(|all| &mut all.full_disks, with_users(&full, &users));
+            let running = self.directory.running().into_iter();
+            let containers: Vec<_> = running.map(|(_, container)| container).collect();
+            let users = Some((containers, self.volumes.names_on_host()));
+            if pass.is_multiple_of(PASSES_PER_LOOKUP) || users != last_users {
+                last_users = users;
+                // An engine on a failed disk may fail too, so its last response stays valid.
+                if let Some(dirs) = self.engine_directories().await {
+                    of_engine = dirs;
+                }
+                if let Some(locations) = self.volumes.locations().await {
+                    volumes = locations;
+                }
+                let disks =
+                    WatchedDisks::find(of_daemon.to_owned(), of_engine.clone(), volumes.clone());
+                shared.disks.send_replace(disks.await);
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    async fn probe_disks(&self, shared: &DiskWatch) {
+        let mut changes = shared.disks.subscribe();
+        let mut prober = DiskProber::default();
+        loop {
+            let disks = changes.borrow_and_update().clone();
+            let (full, failed) = prober.pass(&disks).await;
+            self.publish(|all| &mut all.failed_disks, failed);
+            shared.full.send_replace(full);
+            self.publish_full_disks(shared);
+            tokio::select! {
+                () = sleep(INTERVAL) => {}
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    async fn measure_full_disks(&self, shared: &DiskWatch) {
+        let mut changes = shared.full.subscribe();
+        while changes.changed().await.is_ok() {
+            let full = changes.borrow_and_update().clone();
+            if full.is_empty() {
+                *shared.users.locked() = DiskUsers::default();
+                continue;
+            }
+            let disks = shared.disks.borrow().clone();
+            // The measurement can take minutes.
+            let began = Instant::now();
+            let users = self.disk_users(&full, &disks).await;
+            *shared.users.locked() = users;
+            self.publish_full_disks(shared);
+            let due = began + began.elapsed() * REST_FACTOR;
+            tokio::select! {
+                () = sleep_until(due) => {}
+                _ = changes.wait_for(|now| !now.keys().eq(full.keys())) => {}
+            }
+        }
+    }
+
+    fn publish_full_disks(&self, shared: &DiskWatch) {
+        let full = with_users(&shared.full.borrow(), &shared.users.locked());
+        self.publish(|all| &mut all.full_disks, full);
     }
 
     /// Returns the directories of the images and containers, and then that of the volumes.
@@ -86,14 +151,12 @@ impl HostMonitor {
         Some(dirs)
     }
 
-    async fn disk_users(
-        &self,
-        full: &BTreeMap<u64, FullDisk>,
-        of_containers: Option<u64>,
-    ) -> DiskUsers {
+    async fn disk_users(&self, full: &BTreeMap<u64, FullDisk>, disks: &WatchedDisks) -> DiskUsers {
         let mut users = DiskUsers::default();
         for (task, container) in self.directory.all() {
-            if let Some(device) = of_containers.filter(|device| full.contains_key(device))
+            if let Some(device) = disks
+                .of_containers
+                .filter(|device| full.contains_key(device))
                 && let Ok(bytes) = self.executor.written_bytes(&container).await
             {
                 let sum = users
@@ -103,18 +166,18 @@ impl HostMonitor {
                 *sum = sum.saturating_add(bytes);
             }
         }
-        let Some(store) = self.executor.volumes() else {
-            return users;
-        };
-        for volume in store.list().await.unwrap_or_default() {
-            if let Some(data) = volume.data
-                && let Some(device) = device(&data).filter(|device| full.contains_key(device))
-                && let Ok(Some(size)) = spawn_blocking(move || measure(&data, usize::MAX)).await
-            {
-                users.current.insert(
-                    (device, DiskUser::Volume(volume.name)),
-                    size.allocated_bytes,
-                );
+        for (device, disk) in &disks.by_device {
+            if !full.contains_key(device) {
+                continue;
+            }
+            for volume in &disk.volumes {
+                let path = volume.path.clone();
+                if let Ok(Some(size)) = spawn_blocking(move || measure(&path, usize::MAX)).await {
+                    users.current.insert(
+                        (*device, DiskUser::Volume(volume.name.clone())),
+                        size.allocated_bytes,
+                    );
+                }
             }
         }
         let former = self.volumes.list_former(ListFormer::default()).await;
@@ -132,31 +195,6 @@ impl HostMonitor {
 
 fn device(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|found| found.dev())
-}
-
-fn if_full(dir: &Path) -> Option<FullDisk> {
-    let disk = nix::sys::statvfs::statvfs(dir).ok()?;
-    // As `df` computes it.
-    let percent = |all: u64, free: u64, available: u64| {
-        let used = all.saturating_sub(free);
-        used.saturating_mul(100)
-            .div_ceil(used.saturating_add(available).max(1))
-    };
-    let space = percent(disk.blocks(), disk.blocks_free(), disk.blocks_available());
-    let lacks_space = space >= USED_PERCENT_MIN
-        && disk.blocks_available().saturating_mul(disk.fragment_size()) < PLENTY_BYTES;
-    let used_percent = if lacks_space {
-        space
-    } else {
-        percent(disk.files(), disk.files_free(), disk.files_available())
-    };
-    (used_percent >= USED_PERCENT_MIN).then(|| FullDisk {
-        path: dir.display().to_string(),
-        used_percent,
-        is_of_inodes: !lacks_space,
-        users: Vec::new(),
-        former_data: Vec::new(),
-    })
 }
 
 fn with_users(full: &BTreeMap<u64, FullDisk>, all: &DiskUsers) -> Vec<FullDisk> {

@@ -201,6 +201,7 @@ impl Actor {
             let order = self.orders.borrow_and_update().clone();
             let wanted = self.wanted();
             self.reporter.reassigned(order.assignment.clone());
+            self.context.deadlines.set(self.task(), None);
             let step = next(wanted, self.phase);
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;

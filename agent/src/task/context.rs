@@ -5,7 +5,9 @@ use std::sync::Arc;
 use muster_types::id::{ServiceId, TaskId};
 use tokio::sync::{Semaphore, watch};
 
-use super::{directory::ContainerDirectory, network_owners::NetworkOwners};
+use super::{
+    deadlines::StepDeadlines, directory::ContainerDirectory, network_owners::NetworkOwners,
+};
 use crate::{
     api_sockets::ApiSockets,
     cleanup::{ImageCleanup, ImageLedger},
@@ -40,6 +42,7 @@ pub(crate) struct Context {
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) directory: Arc<ContainerDirectory>,
+    pub(crate) deadlines: StepDeadlines,
     pub(crate) census: Census,
     pub(crate) isolation: Isolation,
     pub(crate) fence: Fence,
@@ -86,6 +89,7 @@ impl Context {
             executor,
             ingress,
             outbox: Outbox::default(),
+            deadlines: StepDeadlines::default(),
             store,
             clock,
             directory,

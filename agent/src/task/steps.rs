@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     actor::{Actor, LeftoverState},
+    deadlines::{LONG_STEP, SHORT_STEP},
     drain,
     log_tail::log_tail,
     machine::Phase,
@@ -112,6 +113,7 @@ impl Actor {
     async fn take_permit(&mut self) -> bool {
         let mut stop = self.stop_signal();
         if self.permit.is_none() {
+            self.context.deadlines.set(self.task(), Some(LONG_STEP));
             let starts = self.context.starts();
             self.permit = tokio::select! {
                 biased;
@@ -130,7 +132,7 @@ impl Actor {
         let mut tries = 0;
         loop {
             tries += 1;
-            match self.try_prepare(assignment).await {
+            match self.try_prepare(assignment, tries).await {
                 // A container that exists so far is found and removed together with the task.
                 None => return self.leave_preparation().await,
                 Some(Ok(Preparation::Misplaced(why))) => {
@@ -172,6 +174,7 @@ impl Actor {
     async fn try_prepare(
         &mut self,
         assignment: &Assignment,
+        tries: u32,
     ) -> Option<crate::executor::Result<Preparation>> {
         let mut stop = self.stop_signal();
         let starts = self.context.starts();
@@ -179,15 +182,32 @@ impl Actor {
         let reporter = &self.reporter;
         let networks = &self.context.networks;
         let progress = |message| reporter.chat(message);
+        let deadlines = &self.context.deadlines;
+        let pull_progress = |message| {
+            deadlines.set(assignment.task_id, Some(LONG_STEP));
+            reporter.chat(message);
+        };
+        // A repeated try is no progress, so it keeps the deadline of the step that has failed.
+        let begin_step = |limit| {
+            if tries == 1 {
+                deadlines.set(assignment.task_id, limit);
+            }
+        };
         let mut mounted = self.context.api_sockets.mounted_in(assignment);
         covers::fit(&mut mounted);
         let mut permit = None;
         let prepared = async {
             executor::check(assignment)?;
-            self.context.cleanup.fetch(assignment, &progress).await?;
+            begin_step(Some(LONG_STEP));
+            self.context
+                .cleanup
+                .fetch(assignment, &pull_progress)
+                .await?;
+            begin_step(Some(SHORT_STEP));
             if let Err(why) = networks.ready(assignment, &|why| reporter.waits(why)).await {
                 return Ok(Preparation::Misplaced(why));
             }
+            begin_step(None);
             self.context
                 .cleanup
                 .provisions()
@@ -196,7 +216,9 @@ impl Actor {
             if let Some(why) = self.find_network_owner(&mut mounted).await? {
                 return Ok(Preparation::Misplaced(why));
             }
+            begin_step(Some(LONG_STEP));
             permit = starts.acquire_owned().await.ok();
+            begin_step(Some(SHORT_STEP));
             let volumes = &self.context.volumes;
             volumes.claim_all(&self.assignment()).await?;
             volumes
@@ -258,7 +280,10 @@ impl Actor {
             }
             match now {
                 GuardReadiness::Ready => break,
-                GuardReadiness::Hindered(why) => self.reporter.hindered(why),
+                GuardReadiness::Hindered(why) => {
+                    self.context.deadlines.keep_or_set(self.task(), SHORT_STEP);
+                    self.reporter.hindered(why);
+                }
                 GuardReadiness::Unknown => {}
             }
             tokio::select! {
@@ -286,6 +311,7 @@ impl Actor {
             return;
         }
         self.reporter.advance(TaskState::Starting, "starting");
+        self.context.deadlines.set(self.task(), Some(SHORT_STEP));
         let mut tries = 0;
         let mut may_have_run = false;
         loop {

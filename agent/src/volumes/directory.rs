@@ -326,6 +326,11 @@ impl VolumeDirectory {
             && !self.next(marker).is_dir()
     }
 
+    /// Returns whether the data has a marker that has not been superseded. It does not read the data's own disk.
+    pub(super) fn has_current_marker(&self) -> bool {
+        self.marker().is_ok_and(|stored| stored.is_some()) && self.successor().is_none()
+    }
+
     /// Returns the node that [`Self::supersede`] has recorded, either for this volume or for the volume that has
     /// claimed the same path last.
     pub(super) fn successor(&self) -> Option<String> {

@@ -160,7 +160,10 @@ impl Freezes {
                 }
             }
         }
-        fs::write(agent_dir.join(FREEZERS_FILE), freeze.freezers.join("\n"))?;
+        if !freeze.freezers.is_empty() {
+            let file = agent_dir.join(FREEZERS_FILE);
+            fs::write(&file, freeze.freezers.join("\n")).map_err(muster_files::at(&file))?;
+        }
         Ok(freeze)
     }
 }

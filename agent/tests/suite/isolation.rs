@@ -196,9 +196,8 @@ async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
     let mut waits = stopping_and_kept()[0].clone();
     waits.task_id = task(3);
     manager.assign(waits);
-    let is_hindered = |problem: &String| problem.contains("takes no new tasks");
     manager
-        .until_described(|description| description.problems.iter().any(is_hindered))
+        .until_described(|description| description.engine_health.problem().is_some())
         .await;
     shorten_lease(&manager, dir.path()).await;
     manager.follow(&manager);

@@ -467,9 +467,9 @@ async fn crash_loop_costs_one_message_a_second_and_reports_every_exit() {
 
 fn is_hindered(description: &NodeDescription) -> bool {
     description
-        .problems
-        .iter()
-        .any(|problem| problem.contains("takes no new tasks"))
+        .engine_health
+        .problem()
+        .is_some_and(|why| why.contains("is writable and has space left"))
 }
 
 fn published(port: u16) -> IngressService {

@@ -25,10 +25,15 @@ pub struct Command {
 }
 
 impl Command {
-    /// Writes the command into the container's directory. Returns the arguments of the process that runs
+    /// Writes the command for the container in `dir` into `scratch`. Returns the arguments of the process that runs
     /// it. Its standard input is a [`Control`](crate::Control).
-    pub fn write(&self, dir: &Path, number: u64) -> std::io::Result<[std::ffi::OsString; 4]> {
-        let file = dir.join(format!("command-{number:016x}"));
+    pub fn write(
+        &self,
+        dir: &Path,
+        scratch: &Path,
+        number: u64,
+    ) -> std::io::Result<[std::ffi::OsString; 4]> {
+        let file = scratch.join(format!("command-{number:016x}"));
         containers::write_json(&file, self)?;
         Ok([
             crate::PROCESS.into(),

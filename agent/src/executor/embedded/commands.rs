@@ -1,9 +1,14 @@
 //! Commands in containers, each in a process of its own beside the container's shim.
 
 use std::{
-    fs::File,
+    ffi::OsString,
+    fs::{self, DirBuilder, File},
     io::{self, Read, Write},
-    os::fd::{AsFd, OwnedFd},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::DirBuilderExt,
+    },
+    path::PathBuf,
     pin::Pin,
     process::Stdio,
     sync::Arc,
@@ -22,10 +27,10 @@ use tokio::{
     net::unix::pipe,
     sync::watch,
     task::AbortHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
 
-use super::{EmbeddedExecutor, of_disk, of_engine, running::watched};
+use super::{EmbeddedExecutor, Inner, of_disk, of_engine, running::watched};
 use crate::executor::{
     ContainerId, ExecOutput, ExecutorError, Result,
     command::{
@@ -67,8 +72,9 @@ impl EmbeddedExecutor {
         // Says whether the container runs.
         self.running(container).await?;
         let (control, other) = Control::pair().map_err(of_disk)?;
-        let dir = self.0.containers.dir(&container.0);
-        let args = command.write(&dir, rand::random()).map_err(of_disk)?;
+        let id = container.0.clone();
+        let written = self.blocking(move |inner| write_command(inner, &id, &command));
+        let (args, scratch) = written.await?.map_err(of_disk)?;
         let stream = || {
             if spec.is_detached || spec.terminal.is_some() {
                 Stdio::null()
@@ -85,7 +91,10 @@ impl EmbeddedExecutor {
             .map_err(of_disk)?;
         let outputs = (child.stdout.take(), child.stderr.take());
         // Without this, exited commands would stay in the host's list of processes.
-        tokio::spawn(async move { child.wait().await });
+        tokio::spawn(async move {
+            let _ = child.wait().await;
+            drop(scratch);
+        });
 
         let has_input = spec.takes_input && spec.terminal.is_none() && !spec.is_detached;
         let input = if has_input {
@@ -126,17 +135,26 @@ impl EmbeddedExecutor {
             argv: argv.to_vec(),
             ..CommandSpec::default()
         };
+        let deadline = Instant::now() + limit;
+        // The start has no timeout. Each further attempt would leave another thread waiting for a disk that hangs.
+        let attached = match self.command(container, spec, Some(limit)).await {
+            // As if a shell had tried to run it.
+            Err(ExecutorError::Rejected(text)) => {
+                return Ok(ExecOutput {
+                    code: EXIT_MISSING.into(),
+                    text,
+                });
+            }
+            Err(ExecutorError::Failed(why)) => return Err(ExecutorError::Unavailable(why)),
+            attached => attached?,
+        };
+        if deadline <= Instant::now() {
+            return Err(ExecutorError::Unavailable(format!(
+                "it took longer than {} ms to start the command",
+                limit.as_millis()
+            )));
+        }
         let run = async {
-            let attached = match self.command(container, spec, Some(limit)).await {
-                // As if a shell had tried to run it.
-                Err(ExecutorError::Rejected(text)) => {
-                    return Ok(ExecOutput {
-                        code: EXIT_MISSING.into(),
-                        text,
-                    });
-                }
-                attached => attached?,
-            };
             let AttachedCommand::Streams {
                 output, process, ..
             } = attached
@@ -151,7 +169,7 @@ impl EmbeddedExecutor {
                 text,
             })
         };
-        timeout(limit, run).await.unwrap_or_else(|_| {
+        timeout_at(deadline, run).await.unwrap_or_else(|_| {
             Err(ExecutorError::Failed(format!(
                 "the command {} took longer than {} ms",
                 argv.join(" "),
@@ -159,6 +177,37 @@ impl EmbeddedExecutor {
             )))
         })
     }
+}
+
+/// A directory in memory with the files of one command. It is removed when this is dropped.
+struct ScratchDirectory(PathBuf);
+
+impl Drop for ScratchDirectory {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Writes the command for its process, and returns the arguments of that process. If the engine's disk is full or
+/// read-only, it uses memory, so health checks and dumps keep working. Blocks.
+fn write_command(
+    inner: &Inner,
+    id: &str,
+    command: &Command,
+) -> io::Result<([OsString; 4], Option<ScratchDirectory>)> {
+    let dir = inner.containers.dir(id);
+    let number: u64 = rand::random();
+    match command.write(&dir, &dir, number) {
+        Ok(args) => return Ok((args, None)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(error),
+        Err(_unwritable) => {}
+    }
+    let name = format!("muster-command-{number:016x}");
+    let path = inner.options.files.with_file_name(name);
+    DirBuilder::new().mode(0o700).create(&path)?;
+    let scratch = ScratchDirectory(path);
+    let args = command.write(&dir, &scratch.0, number)?;
+    Ok((args, Some(scratch)))
 }
 
 /// Reads the output to EOF but keeps only the beginning.

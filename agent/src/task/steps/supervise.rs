@@ -18,7 +18,10 @@ use crate::{
         traffic,
     },
     ingress,
-    task::{actor::Actor, after_error::TaskOperation, machine::Phase, outcome::TaskOutcome},
+    task::{
+        actor::Actor, after_error::TaskOperation, deadlines::SHORT_STEP, machine::Phase,
+        outcome::TaskOutcome,
+    },
 };
 
 /// Everything that can happen to a running container.
@@ -314,7 +317,15 @@ impl Actor {
     ) {
         verdicts.is_healthy = finding == HealthFinding::Healthy;
         let task = self.task();
+        if !matches!(finding, HealthFinding::NotRun(_)) {
+            self.context.deadlines.set(task, None);
+        }
         match finding {
+            HealthFinding::NotRun(why) => {
+                self.context.deadlines.keep_or_set(task, SHORT_STEP);
+                self.reporter
+                    .hindered(format!("its node cannot run the health check: {why}"));
+            }
             HealthFinding::Starting(None) => {}
             HealthFinding::Starting(Some(why)) => {
                 self.reporter.hindered(format!("not ready yet: {why}"))

@@ -6,13 +6,9 @@
 
 use std::time::Duration;
 
-use muster_types::{
-    mount::{Mount, MountSource, plain_path},
-    volume::Claim,
-};
 use tokio::time::Instant;
 
-use crate::{executor::Result, task::actor::Actor};
+use crate::{executor::Result, task::actor::Actor, volumes::writes_to};
 
 /// Interval between two checks for another writer.
 const WRITER_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,17 +95,5 @@ impl Actor {
             self.reporter.recovered();
         }
         true
-    }
-}
-
-/// Returns whether the mount writes to the claimed volume and does not share it.
-fn writes_to(mount: &Mount, claim: &Claim) -> bool {
-    if !mount.is_exclusive() {
-        return false;
-    }
-    match (&mount.source, &claim.storage) {
-        (MountSource::Volume { name, .. }, _) => *name == claim.name,
-        (MountSource::Bind { path, .. }, Some(storage)) => plain_path(path) == storage.path(),
-        (_, _) => false,
     }
 }

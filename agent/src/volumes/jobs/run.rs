@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
+use muster_files::trial_write;
 use muster_proto::v1::{
     self, volume_job::Action, volume_job_status::State, volume_operation::Step,
 };
@@ -145,6 +146,11 @@ impl Job {
                 "containers are simulated and have no data; choose another node".to_owned(),
             );
         };
+        if matches!(action, Action::BackUpFrozen | Action::BackUpStopped) {
+            let action = backup_action(&self.host, store, &spec).await?;
+            spec.set_action(action);
+        }
+        let action = spec.action();
         let replaces_data = matches!(
             action,
             Action::Receive | Action::Restore | Action::RestoreDumps | Action::RestorePath
@@ -281,7 +287,15 @@ impl Job {
                 };
                 let directory = directory.clone();
                 spec.staging_paths.push(to_string(staging.clone()));
-                on_disk(move || std::fs::create_dir(staging)).await?;
+                let created = on_disk(move || {
+                    std::fs::create_dir(&staging).map_err(muster_files::at(&staging))
+                });
+                match created.await {
+                    Err(error) if !writes => {
+                        return Err(format!("{error}, or {}", live_backup(name)));
+                    }
+                    result => result?,
+                }
                 drop(claiming);
                 on_disk(move || directory.remove_other_attempts(id, attempt)).await?;
             }
@@ -369,6 +383,55 @@ impl Job {
             }
         }
     }
+}
+
+/// Returns how a backup that freezes or stops its tasks is carried out on this node's disks.
+///
+/// A disk that takes no writes has no room for a staging copy. It needs none, because its files cannot change, so a
+/// live backup shows one moment. While the daemon's own disk takes no writes, a stopped task would not start again, and
+/// a frozen one would not be thawed after a crash.
+async fn backup_action(
+    host: &JobHost,
+    store: &dyn VolumeStore,
+    spec: &v1::VolumeJob,
+) -> Result<Action, String> {
+    let mut is_unchangeable = true;
+    for name in &spec.volumes {
+        // A later step reports why a volume cannot be opened.
+        let Ok(Some(directory)) = host.volumes.open(store, name).await else {
+            return Ok(spec.action());
+        };
+        is_unchangeable &= is_unwritable(directory.data()).await;
+    }
+    let running = host.volumes.containers.running();
+    let mut claims = running.iter().flat_map(|(task, _)| &task.volumes);
+    let in_use = claims.find(|claim| spec.volumes.contains(&claim.name));
+    let interrupts_tasks = !is_unchangeable || spec.action() == Action::BackUpStopped;
+    if let Some(claim) = in_use
+        && interrupts_tasks
+        && is_unwritable(&host.agent_dir).await
+    {
+        return Err(format!(
+            "{} cannot be written, so tasks are neither stopped nor frozen for a backup; {}",
+            host.agent_dir.display(),
+            live_backup(&claim.name)
+        ));
+    }
+    Ok(if is_unchangeable {
+        Action::BackUpLive
+    } else {
+        spec.action()
+    })
+}
+
+async fn is_unwritable(directory: &Path) -> bool {
+    let directory = directory.to_owned();
+    let trial = blocking(move || trial_write(&directory)).await;
+    trial.is_ok_and(muster_files::TrialWrite::is_unwritable)
+}
+
+fn live_backup(volume: &str) -> String {
+    format!("run `muster volume backup --method live {volume}`, which writes nothing on the node")
 }
 
 /// Returns the containers of the tasks that the leader's latest order names.

@@ -5,9 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_files::{TrialWrite, trial_write};
 use muster_proto::v1::{Finding, HostCheck, Severity};
 use muster_types::show;
-use nix::sys::statvfs::{FsFlags, statvfs};
+use nix::sys::statvfs::statvfs;
 
 use super::finding;
 
@@ -27,7 +28,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 struct Disk {
     mount_point: String,
     file_system: String,
-    is_read_only: bool,
+    trial: TrialWrite,
     free_bytes: u64,
     total_bytes: u64,
     /// `None` if the file system has no fixed number.
@@ -65,7 +66,7 @@ fn read(directory: &Path) -> io::Result<Disk> {
     Ok(Disk {
         mount_point,
         file_system,
-        is_read_only: space.flags().contains(FsFlags::ST_RDONLY),
+        trial: trial_write(directory),
         free_bytes: space.blocks_available() * space.fragment_size(),
         total_bytes: space.blocks() * space.fragment_size(),
         free_inodes: (space.files() > 0).then(|| space.files_available()),
@@ -99,7 +100,15 @@ fn judge(data_dir: &str, disk: &Disk) -> (Severity, String) {
     let make_room = format!(
         "run `muster image prune --cluster` on a manager, or find other files with `du -xh -d 2 {mount_point}`"
     );
-    let problem = if disk.is_read_only {
+    let problem = if matches!(disk.trial, TrialWrite::TurnedReadOnly | TrialWrite::Failed) {
+        format!(
+            "the disk of {data_dir} takes no writes after an error; read `dmesg`, repair the file system at \
+             {mount_point}, and restart the host"
+        )
+    } else if matches!(
+        disk.trial,
+        TrialWrite::ReadOnlyMount | TrialWrite::DeclaredReadOnly
+    ) {
         format!(
             "{data_dir} is on a read-only file system; run `mount -o remount,rw {mount_point}` unless `dmesg` shows \
              errors of the disk"
@@ -137,7 +146,7 @@ mod tests {
             let mut disk = Disk {
                 mount_point: "/var".to_owned(),
                 file_system: "ext4".to_owned(),
-                is_read_only: false,
+                trial: TrialWrite::Passed,
                 free_bytes: 20 << 30,
                 total_bytes: 50 << 30,
                 free_inodes: None,
@@ -155,7 +164,12 @@ mod tests {
             "7 inodes",
         );
         judged(
-            |disk| disk.is_read_only = true,
+            |disk| disk.trial = TrialWrite::TurnedReadOnly,
+            Severity::Problem,
+            "takes no writes",
+        );
+        judged(
+            |disk| disk.trial = TrialWrite::DeclaredReadOnly,
             Severity::Problem,
             "remount,rw /var`",
         );

@@ -458,6 +458,7 @@ impl TokenView<'_> {
         let visible: std::collections::BTreeSet<_> = visible.into_iter().collect();
         for problem in problems {
             problem.users.clear();
+            problem.volumes.clear();
             problem.caused_by.take_if(|id| !visible.contains(id));
         }
     }
