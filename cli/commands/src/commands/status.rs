@@ -90,6 +90,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             context.out.line(line)?;
         }
         let line = super::cluster::check::status_line(&daemon).await;
+        let line = context.out.addressed(&line);
         context.out.line(line)?;
     }
     if problems.is_empty() {

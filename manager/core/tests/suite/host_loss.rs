@@ -129,7 +129,7 @@ fn each_kind_of_service_has_its_outcome_and_its_next_step() {
         (
             "avoid=n1 isolation=stop",
             1,
-            "stops: it has --on-isolation stop",
+            "stops: it must not run in isolation",
         ),
     ];
     for (words, voters, expected) in cases {

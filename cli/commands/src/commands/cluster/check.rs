@@ -107,14 +107,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let losses = query(&daemon, request).await?;
     let advice = relocate::advice(&daemon).await?;
-    let lines = match args.format {
+    let lines: Vec<String> = match args.format {
         CheckFormat::Json => {
             for line in advice {
                 context.out.note(line);
             }
             losses.iter().map(|loss| object(loss).to_string()).collect()
         }
-        CheckFormat::Table => [advice, lines(&losses, by.as_deref().unwrap_or("node"))].concat(),
+        CheckFormat::Table => {
+            let lines = [advice, lines(&losses, by.as_deref().unwrap_or("node"))].concat();
+            lines
+                .iter()
+                .map(|line| context.out.addressed(line))
+                .collect()
+        }
     };
     lines
         .into_iter()

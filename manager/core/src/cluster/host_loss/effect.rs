@@ -294,7 +294,7 @@ impl LossCause {
             Self::NodeUnseen(node) => format!("the leader has not seen node {node} yet"),
             Self::NoLeader => "no manager can replace its tasks".to_owned(),
             Self::Isolation => {
-                "it has --on-isolation stop, and no node reaches a leader".to_owned()
+                "it must not run in isolation, and no node reaches a leader".to_owned()
             }
             Self::Unplaced(WaitingOn::Volume { name, .. }) | Self::AwaitsPromotion(name) => {
                 format!("it waits for volume {name}")
