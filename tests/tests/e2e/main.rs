@@ -92,6 +92,7 @@ mod shared_stores;
 mod shop;
 mod short_outages;
 mod shutdown;
+mod sites;
 mod snapshots_and_clones;
 mod stacks;
 mod standby;

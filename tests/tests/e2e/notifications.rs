@@ -85,7 +85,7 @@ fn a_problem_is_announced_once_and_its_end_too_whatever_other_webhooks_do() {
     assert!(!before.contains("resolved"), "{all}");
 }
 
-fn add_webhook(laptop: &Laptop, name: &str, flags: &str) {
+pub(crate) fn add_webhook(laptop: &Laptop, name: &str, flags: &str) {
     let url = format!("http://{}:8000/{name}", laptop.hosts.address(NODES));
     laptop.ok(&format!(
         "echo {url} | admin secret create {name} -; admin notify add {name} --url-secret \
@@ -164,15 +164,16 @@ volumes: {{data: {{}}}}"
         laptop.until("test -s ops -a -s blog");
     });
     laptop.until("admin status");
-    laptop.until("[ $(admin notify ls --format '{{.Open}}' | sort -u) = 0 ]");
+    // The end is posted only after minutes, in which the host could fail again.
     for (name, problems) in [("ops", 4), ("blog", 3)] {
+        laptop.until(&format!(
+            "admin notify ls --format '{{{{.Name}}}} {{{{.Open}}}}' | grep -x '{name} {problems}'"
+        ));
         let messages = laptop.ok(&format!("test ! -e shop; cat {name}"));
-        println!("{messages}");
-        let [begun, ended] = messages.lines().collect::<Vec<_>>()[..] else {
-            panic!("two messages")
+        let [begun] = messages.lines().collect::<Vec<_>>()[..] else {
+            panic!("not one message: {messages}")
         };
         assert!(begun.starts_with("Muster: prod: blog.example.test is offline, because "));
         assert!(begun.contains("https://muster.example.test/nodes/") && !begun.contains("restore"));
-        assert!(ended.starts_with(&format!("Muster: prod: {problems} problems resolved")));
     }
 }

@@ -10,6 +10,7 @@ mod rollbacks;
 mod routes;
 mod selection;
 mod sites;
+mod sites;
 mod standbys;
 mod stopped;
 mod writers;
