@@ -162,8 +162,8 @@ causes! {
     RouteClosed { route, detail }
     RouteExposed { route, detail }
     RouteRefused { route, detail }
-    RouteFailing { route, errors, requests, is_after_update }
-    PortRefused { detail, is_after_update }
+    RouteFailing { route, errors, requests }
+    PortRefused { detail }
     RoutePortClosed { port, nodes }
     WebhookFailed { webhook, detail }
     RunFailed { detail }

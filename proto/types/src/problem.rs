@@ -379,14 +379,10 @@ pub enum ProblemCause {
         route: String,
         errors: u64,
         requests: u64,
-        /// The service was updated a short time before, and can be rolled back.
-        is_after_update: bool,
     },
     /// No ready task listens at any of the service's published TCP ports. `detail` names them.
     PortRefused {
         detail: String,
-        /// The service was updated a short time before, and can be rolled back.
-        is_after_update: bool,
     },
     /// The route is public, although its entry point in `detail` may have been private.
     RouteExposed {

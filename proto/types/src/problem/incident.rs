@@ -16,7 +16,9 @@ pub struct Incident<'a> {
 }
 
 impl<'a> Incident<'a> {
-    /// Incidents from which sites suffer come first. A problem whose cause is not among these is an incident of its own.
+    /// Incidents from which sites suffer come first.
+    ///
+    /// A problem whose cause is not among these is an incident of its own.
     pub fn group(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Self> {
         let (roots, effects): (Vec<&Problem>, Vec<_>) = problems
             .into_iter()

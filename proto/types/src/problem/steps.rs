@@ -182,17 +182,17 @@ impl Problem {
                     muster("service update --publish-rm TARGET --publish-add PORT:TARGET"),
                 )
                 .or(Step::outside("allow it in that firewall if it is meant to be public")),
-            Cause::PortRefused { is_after_update, .. } => {
+            Cause::PortRefused { .. } => {
                 let correction = Step::outside("let the server listen at 0.0.0.0 and at the target port").or(self
                     .change(
                         "correct the port with",
                         "ports",
                         muster("service update --publish-rm TARGET --publish-add PORT:NEW_TARGET"),
                     ));
-                self.rollback_or(*is_after_update, correction)
+                self.rollback_or(self.facts.is_after_update, correction)
             }
-            Cause::RouteFailing { is_after_update, .. } => {
-                self.rollback_or(*is_after_update, self.logs().then(Step::outside("fix the cause")))
+            Cause::RouteFailing { .. } => {
+                self.rollback_or(self.facts.is_after_update, self.logs().then(Step::outside("fix the cause")))
             }
             // No other node could run the tasks on restored or empty data.
             Cause::VolumeNodeDown { constrained, .. } if !constrained.is_empty() => {

@@ -220,7 +220,6 @@ fn everything() -> Exposition {
         route: "shop.test".to_owned(),
         errors: 60,
         requests: 60,
-        is_after_update: true,
     };
     let failing = Problem {
         impaired: vec!["shop.test".to_owned()],

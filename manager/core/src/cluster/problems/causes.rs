@@ -76,7 +76,9 @@ pub(super) fn relate(
             }
             problem.offline.extend(own);
             let dependents = dependencies.dependents(&service.spec.name).into_iter();
-            let dependents = dependents.filter_map(|name| state.service_named(name));
+            let dependents = dependents
+                .filter_map(|name| state.service_named(name))
+                .filter(|dependent| super::clients::is_wanted(dependent));
             problem
                 .impaired
                 .extend(dependents.flat_map(|dependent| sites_of(facts, dependent)));
@@ -110,14 +112,9 @@ fn relate_failing_routes(problems: &mut Vec<Problem>) {
         }
     }
     for problem in problems {
-        if let Cause::RouteFailing {
-            route,
-            is_after_update,
-            ..
-        } = &mut problem.cause
+        if let Cause::RouteFailing { route, .. } = &problem.cause
             && let Some(incident) = incidents.get(route.as_str())
         {
-            *is_after_update = false;
             problem.caused_by = Some(incident.clone());
         }
     }
