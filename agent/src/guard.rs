@@ -55,7 +55,9 @@ pub(crate) fn log_path(data_dir: &Path) -> PathBuf {
 }
 
 fn lock(data_dir: &Path, lock_file: &str) -> io::Result<Option<File>> {
-    let file = File::create(data_dir.join(lock_file))?;
+    let path = data_dir.join(lock_file);
+    // An existing file also opens on a disk that has become read-only.
+    let file = File::open(&path).or_else(|_| File::create(&path))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),

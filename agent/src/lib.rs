@@ -41,6 +41,7 @@ mod shutdown;
 mod store;
 mod task;
 mod usage;
+mod volatile;
 mod words;
 
 pub use agent::{

@@ -160,8 +160,8 @@ fn ctime(stat: &Metadata) -> FileTime {
     files::time(stat.ctime(), stat.ctime_nsec())
 }
 
-/// Writes the changed pages of the directory's file system to its disk. A file system that takes no writes fails to, but
-/// its files can no longer change, and they must be able to leave it.
+/// Writes the changed pages of the directory's file system to its disk. A file system that takes no writes fails to,
+/// but its files can no longer change, and they must be able to leave it.
 fn write_back(directory: &File) -> io::Result<()> {
     let path = files::path_of(directory);
     match rustix::fs::syncfs(directory) {

@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, OpenOptions},
+    fs::OpenOptions,
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -15,7 +15,7 @@ use std::{
 use muster_types::id::{StandbyId, TaskId};
 use serde::{Deserialize, Serialize};
 
-use crate::executor::ContainerId;
+use crate::{executor::ContainerId, volatile};
 
 const FILE: &str = "fence-leases";
 /// The file grows in steps of this size, so it has room for further containers when the disk is full.
@@ -61,7 +61,7 @@ impl FenceStamp {
 
     /// Returns `None` if there is no stamp or it cannot be read. Blocking.
     pub(super) fn read(data_dir: &Path) -> Option<Self> {
-        let text = fs::read_to_string(path(data_dir)).ok()?;
+        let text = volatile::read(&path(data_dir)).ok()?;
         let (checksum, json) = text.lines().next()?.split_once(' ')?;
         if u32::from_str_radix(checksum, 16).ok()? != crc32fast::hash(json.as_bytes()) {
             return None;
@@ -71,6 +71,10 @@ impl FenceStamp {
 
     /// Blocking.
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
+        volatile::write(&path(data_dir), |path| self.write_at(path))
+    }
+
+    fn write_at(&self, path: &Path) -> io::Result<()> {
         let json = serde_json::to_string(self)?;
         let checksum = crc32fast::hash(json.as_bytes());
         let mut bytes = format!("{checksum:08x} {json}\n").into_bytes();
@@ -78,7 +82,7 @@ impl FenceStamp {
             .write(true)
             .create(true)
             .truncate(false)
-            .open(path(data_dir))?;
+            .open(path)?;
         if file.metadata()?.len() < bytes.len() as u64 {
             bytes.resize(bytes.len().next_multiple_of(GROWTH_BYTES), b'\n');
         }
@@ -88,6 +92,8 @@ impl FenceStamp {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -11,6 +11,8 @@ use std::{
     time::Duration,
 };
 
+use crate::volatile;
+
 const FILE: &str = "lease";
 const HEAD: &str = "muster-lease-1";
 
@@ -56,16 +58,20 @@ impl LeaseStamp {
 
     /// Returns `None` if there is no stamp or it cannot be read.
     pub(crate) fn read(data_dir: &Path) -> Option<Self> {
-        Self::parse(&std::fs::read_to_string(path(data_dir)).ok()?)
+        Self::parse(&volatile::read(&path(data_dir)).ok()?)
     }
 
     /// Blocking.
     pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
+        volatile::write(&path(data_dir), |path| self.write_at(path))
+    }
+
+    fn write_at(&self, path: &Path) -> io::Result<()> {
         let file: File = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(false)
-            .open(path(data_dir))?;
+            .open(path)?;
         file.write_all_at(self.line().as_bytes(), 0)
     }
 }

@@ -1,8 +1,8 @@
 //! The deadlines of the steps in which a task that does not run yet depends on this node alone.
 //!
-//! A task's actor sets them, and the monitor reports the tasks that have missed theirs. The managers decide whether such
-//! a task goes elsewhere, so a step is never aborted here. A wait for secrets, for volumes, for a device, for another
-//! task or for the application has no deadline.
+//! A task's actor sets them, and the monitor reports the tasks that have missed theirs. The managers decide whether
+//! such a task goes elsewhere, so a step is never aborted here. A wait for secrets, for volumes, for a device, for
+//! another task or for the application has no deadline.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// Time for a step that usually takes a moment, such as the start of a container.
 pub(super) const SHORT_STEP: Duration = Duration::from_secs(120);
-/// Time for a turn among many tasks, and between two signs of progress of a pull. Large layers are unpacked without any.
+/// Time for a turn among many tasks, and between two signs of progress of a pull. Layers are unpacked without any.
 pub(super) const LONG_STEP: Duration = Duration::from_secs(600);
 
 /// Cheap to clone.

@@ -23,6 +23,7 @@ use tokio::{sync::OwnedMutexGuard, time::Instant};
 use crate::{
     executor::{ContainerId, ContainerState, Executor},
     usage::KernelPaths,
+    volatile,
 };
 
 /// Name of the file in the agent's directory that lists the control files. It needs no `fsync`, because no container
@@ -86,10 +87,10 @@ pub(super) struct Freeze {
 /// Thaws all cgroups that the file lists, and removes the file.
 pub(super) fn thaw_all(agent_dir: &Path) {
     let file = agent_dir.join(FREEZERS_FILE);
-    for freezer in fs::read_to_string(&file).unwrap_or_default().lines() {
+    for freezer in volatile::read(&file).unwrap_or_default().lines() {
         thaw_unless_held(freezer);
     }
-    let _ = fs::remove_file(file);
+    volatile::remove(&file);
 }
 
 impl Freezes {
@@ -160,10 +161,9 @@ impl Freezes {
                 }
             }
         }
-        if !freeze.freezers.is_empty() {
-            let file = agent_dir.join(FREEZERS_FILE);
-            fs::write(&file, freeze.freezers.join("\n")).map_err(muster_files::at(&file))?;
-        }
+        let file = agent_dir.join(FREEZERS_FILE);
+        volatile::write(&file, |path| fs::write(path, freeze.freezers.join("\n")))
+            .map_err(muster_files::at(&file))?;
         Ok(freeze)
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the free space of each watched disk, and tries a write there.
 //!
-//! Each probe has a thread of its own, and a disk has one probe at a time. A disk that hangs therefore costs one thread.
+//! Each probe has a thread of its own, and a disk has one probe at a time. So a disk that hangs costs one thread.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 

@@ -388,8 +388,7 @@ impl Job {
 /// Returns how a backup that freezes or stops its tasks is carried out on this node's disks.
 ///
 /// A disk that takes no writes has no room for a staging copy. It needs none, because its files cannot change, so a
-/// live backup shows one moment. While the daemon's own disk takes no writes, a stopped task would not start again, and
-/// a frozen one would not be thawed after a crash.
+/// live backup shows one moment. While the daemon's own disk takes no writes, a stopped task would not start again.
 async fn backup_action(
     host: &JobHost,
     store: &dyn VolumeStore,
@@ -406,13 +405,12 @@ async fn backup_action(
     let running = host.volumes.containers.running();
     let mut claims = running.iter().flat_map(|(task, _)| &task.volumes);
     let in_use = claims.find(|claim| spec.volumes.contains(&claim.name));
-    let interrupts_tasks = !is_unchangeable || spec.action() == Action::BackUpStopped;
     if let Some(claim) = in_use
-        && interrupts_tasks
+        && spec.action() == Action::BackUpStopped
         && is_unwritable(&host.agent_dir).await
     {
         return Err(format!(
-            "{} cannot be written, so tasks are neither stopped nor frozen for a backup; {}",
+            "{} cannot be written, so a task that the backup stops would not start again; {}",
             host.agent_dir.display(),
             live_backup(&claim.name)
         ));
