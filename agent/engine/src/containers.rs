@@ -26,7 +26,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use muster_files::{Durability, write_atomically};
+use muster_files::{Durability, at, write_atomically};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -112,7 +112,8 @@ impl Containers {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(&dir)?;
+            .create(&dir)
+            .map_err(at(&dir))?;
         Ok(Self {
             dir: fs::canonicalize(dir)?,
         })
@@ -122,7 +123,7 @@ impl Containers {
     pub fn sweep(&self) -> io::Result<()> {
         let lock = fs::File::open(&self.dir)?;
         lock.lock()?;
-        for entry in fs::read_dir(&self.dir)? {
+        for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             let is_whole = !name.starts_with(NEW)
@@ -158,15 +159,18 @@ impl Containers {
         }
         let new = self.dir.join(format!("{NEW}{}", definition.id));
         let _ = fs::remove_dir_all(&new);
-        fs::DirBuilder::new().mode(0o700).create(&new)?;
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&new)
+            .map_err(at(&new))?;
         write_json(&new.join("definition.json"), definition)?;
-        fs::rename(&new, &dir)
+        fs::rename(&new, &dir).map_err(at(&dir))
     }
 
     /// Returns the ids of all containers.
     pub fn ids(&self) -> io::Result<Vec<String>> {
         let mut ids = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
+        for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if !name.starts_with(NEW) && !name.starts_with(GONE) {
                 ids.push(name);
@@ -371,7 +375,7 @@ pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> 
 
 /// Returns `None` if the file does not exist, and an empty value if it is damaged.
 pub(crate) fn read<T: DeserializeOwned + Default>(path: &Path) -> io::Result<Option<T>> {
-    match fs::read(path) {
+    match fs::read(path).map_err(at(path)) {
         Ok(text) => Ok(Some(serde_json::from_slice(&text).unwrap_or_default())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

@@ -44,12 +44,22 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     let _lock = fs::create_dir_all(dir)
         .and_then(|()| fs::File::open(dir))
         .and_then(|dir| dir.lock_shared().map(|()| dir))
-        .map_err(|error| Error::failed("cannot use the engine's directory", error))?;
+        .map_err(|error| {
+            Error::failed(
+                "cannot use the engine's directory",
+                muster_files::at(dir)(error),
+            )
+        })?;
     let own = dir.join(format!("new-check-{}", std::process::id()));
     let layers_in = own.join("layers");
     let layers = ["lower".to_owned()];
     let tried = fs::create_dir_all(layers_in.join(&layers[0]))
-        .map_err(|error| Error::failed("cannot use the engine's directory", error))
+        .map_err(|error| {
+            Error::failed(
+                "cannot use the engine's directory",
+                muster_files::at(dir)(error),
+            )
+        })
         .and_then(|()| {
             let definition = Definition {
                 layers_in,

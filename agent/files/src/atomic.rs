@@ -30,6 +30,16 @@ pub fn write_atomically(
     durability: Durability,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
+    replace(path, temporary, mode, durability, write).map_err(crate::at(path))
+}
+
+fn replace(
+    path: &Path,
+    temporary: &str,
+    mode: u32,
+    durability: Durability,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     let temporary = path.with_extension(temporary);
     let create = || {
         File::options()
@@ -64,6 +74,16 @@ mod tests {
     use std::{io::Write, os::unix::fs::MetadataExt};
 
     use super::*;
+
+    #[test]
+    fn an_error_names_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("missing/record.json");
+        let error =
+            write_atomically(&path, "tmp", 0o600, Durability::None, |_| Ok(())).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotFound);
+        assert!(error.to_string().contains("missing/record.json"), "{error}");
+    }
 
     #[test]
     fn a_file_is_new_and_complete_or_as_it_was() {

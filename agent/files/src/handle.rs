@@ -41,7 +41,7 @@ pub fn path_of(handle: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()))
 }
 
-/// Adds the path within the volume to an error of the operating system.
+/// Adds an absolute path, or one within a volume, to an error of the operating system.
 pub fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| match error.raw_os_error() {
         Some(_) => io::Error::new(

@@ -101,7 +101,9 @@ fn claim(
     let mut chosen = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let names: Vec<_> = fs::read_to_string(entry.path())?
+        let path = entry.path();
+        let names: Vec<_> = fs::read_to_string(&path)
+            .map_err(muster_files::at(&path))?
             .lines()
             .map(str::to_owned)
             .collect();

@@ -162,7 +162,8 @@ impl BufferFiles {
         let Some((number, _)) = self.waiting.pop_first() else {
             return Ok(None);
         };
-        let mut records = fs::read(self.path(number))?;
+        let path = self.path(number);
+        let mut records = fs::read(&path).map_err(muster_files::at(&path))?;
         if number <= self.last_inherited {
             let whole = record::lines(&records).filter(|line| {
                 line.ends_with(b"\n") && serde_json::from_slice::<SinkRecord<'_>>(line).is_ok()

@@ -170,7 +170,8 @@ fn prepare(
         || !delivery::has_begun(data)
         || part_path.is_some_and(|path| !data.join(path).exists());
     if is_due && let Some(seed) = seed {
-        let mut tree = Tree::unpack(&fs::read(seed)?)?;
+        let packed = fs::read(&seed).map_err(muster_files::at(&seed))?;
+        let mut tree = Tree::unpack(&packed)?;
         if is_one_file {
             tree = wrap_in_directory(tree);
         }

@@ -526,8 +526,9 @@ pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status>
     }
     stranded_volumes(state, node).map_or(Ok(()), |volumes| {
         Err(at_risk(format!(
-            "the cluster would lose {volumes} with node {}; move the data with `muster volume move VOLUME` \
-             or a drain, or give it up with --force",
+            "the cluster would lose {volumes} with node {}; if that host is up, move the data with \
+             `muster volume move VOLUME` or a drain; if it is lost, get the data back as `muster status` \
+             says, or give it up with --force",
             volumes::node_name(state, node)
         )))
     })

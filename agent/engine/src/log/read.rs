@@ -45,7 +45,7 @@ pub struct Reader {
 impl Reader {
     /// Begins with the oldest line, or `tail` lines before the end.
     pub fn open(dir: &Path, tail: Option<usize>) -> io::Result<Self> {
-        let mut files = files(dir)?;
+        let mut files = files(dir).map_err(muster_files::at(dir))?;
         let file = match tail {
             None => files.pop(),
             Some(tail) => begin_of_tail(files, tail)?,

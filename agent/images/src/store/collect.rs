@@ -128,7 +128,8 @@ impl Store {
             let mut needed: BTreeSet<String> = self.reserved_layers()?.into_iter().collect();
             for id in self.ids()? {
                 let file = self.config_file(&id).ok_or(ErrorKind::InvalidInput)?;
-                match ConfigFile::parse(&fs::read(file)?) {
+                let bytes = fs::read(&file).map_err(muster_files::at(&file))?;
+                match ConfigFile::parse(&bytes) {
                     Ok(config) => needed.extend(layer::names(&config.diff_ids)),
                     Err(error) => tracing::warn!(id, %error, "an image in the store is damaged"),
                 }

@@ -96,7 +96,8 @@ impl Store {
     /// # Errors
     /// If there is no such image, or if the file cannot be read.
     pub fn config(&self, id: &str) -> io::Result<Vec<u8>> {
-        fs::read(self.config_file(id).ok_or(ErrorKind::NotFound)?)
+        let file = self.config_file(id).ok_or(ErrorKind::NotFound)?;
+        fs::read(&file).map_err(muster_files::at(&file))
     }
 
     /// Returns the image if its configuration and all layers are here.

@@ -16,7 +16,7 @@ use std::{
 
 use async_trait::async_trait;
 use muster_engine::MountSource;
-use muster_files::{Durability, write_atomically};
+use muster_files::{Durability, at, write_atomically};
 use muster_types::{assignment::Assignment, host_storage::HostStorage, mount::VolumeOptions};
 
 use super::{EmbeddedExecutor, Inner, mounts, of_disk};
@@ -40,7 +40,7 @@ pub(super) struct Volumes {
 
 impl Volumes {
     pub(super) fn open(dir: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(&dir)?;
+        fs::create_dir_all(&dir).map_err(at(&dir))?;
         Ok(Self { dir })
     }
 
@@ -54,13 +54,15 @@ impl Volumes {
         let detached = self
             .dir
             .join(format!("{DETACHED_PREFIX}{:016x}", rand::random::<u64>()));
-        fs::rename(volume, &detached).map_err(of_disk)?;
+        fs::rename(&volume, &detached)
+            .map_err(at(&volume))
+            .map_err(of_disk)?;
         Ok(detached)
     }
 
     /// Completes the removals that a stop of the daemon has interrupted.
     pub(super) fn sweep(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.dir)?.flatten() {
+        for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))?.flatten() {
             if entry
                 .file_name()
                 .to_string_lossy()
@@ -100,7 +102,7 @@ impl Volumes {
             let empty_volume = self.dir.join(name);
             fs::remove_file(empty_volume.join(OPTIONS_FILE)).map_err(of_disk)?;
             fs::remove_dir(empty_volume).map_err(of_disk)?;
-            return Err(of_disk(error));
+            return Err(of_disk(at(files)(error)));
         }
         for dir in [self.dir.join(name), self.dir.clone()] {
             let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
@@ -142,7 +144,7 @@ impl Volumes {
     /// Returns the volumes, ordered by their names.
     pub(super) fn list(&self) -> io::Result<Vec<VolumeDetails>> {
         let mut volumes = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
+        for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))? {
             let entry = entry?;
             let record = entry.path().join(OPTIONS_FILE);
             // A volume that is just being created has no options yet.
@@ -152,7 +154,7 @@ impl Volumes {
             if !is_valid_name(&name) {
                 continue;
             }
-            let options: VolumeOptions = serde_json::from_slice(&text)?;
+            let options = parse_options(&record, &text)?;
             let created = fs::metadata(&record)?.modified()?;
             let created = created.duration_since(UNIX_EPOCH).unwrap_or_default();
             volumes.push(VolumeDetails {
@@ -181,9 +183,10 @@ impl Volumes {
         if !is_valid_name(name) {
             return Ok(None);
         }
-        match fs::read(self.dir.join(name).join(OPTIONS_FILE)) {
+        let record = self.dir.join(name).join(OPTIONS_FILE);
+        match fs::read(&record).map_err(at(&record)) {
             Ok(text) => Ok(Some(
-                self.to_named_volume(name, &serde_json::from_slice(&text)?),
+                self.to_named_volume(name, &parse_options(&record, &text)?),
             )),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -219,10 +222,10 @@ impl Volumes {
     ) -> io::Result<VolumeOptions> {
         let dir = self.dir.join(name);
         let record = dir.join(OPTIONS_FILE);
-        match fs::read(&record) {
-            Ok(text) => Ok(serde_json::from_slice(&text)?),
+        match fs::read(&record).map_err(at(&record)) {
+            Ok(text) => parse_options(&record, &text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                fs::create_dir_all(&dir)?;
+                fs::create_dir_all(&dir).map_err(at(&dir))?;
                 let temporary = format!("{:x}.new", rand::random::<u64>());
                 let text = serde_json::to_vec(options)?;
                 write_atomically(&record, &temporary, 0o666, Durability::Content, |file| {
@@ -282,6 +285,18 @@ impl VolumeStore for EmbeddedExecutor {
     }
 }
 
+/// Damaged options do not count as empty ones, because the volume might then lose its file system.
+fn parse_options(record: &Path, text: &[u8]) -> io::Result<VolumeOptions> {
+    serde_json::from_slice(text).map_err(|error| {
+        let message = format!(
+            "{} is damaged ({error}); write {{}} into it if the volume has no driver options, and otherwise \
+             remove the file, which the next task writes again",
+            record.display()
+        );
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
+}
+
 fn is_valid_name(name: &str) -> bool {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)
@@ -290,7 +305,8 @@ fn is_valid_name(name: &str) -> bool {
 /// Deletes a detached volume, and returns the size of its files.
 pub(super) fn delete(detached: &Path) -> io::Result<u64> {
     let bytes = size(&detached.join("files"));
-    fs::remove_dir_all(detached).map(|()| bytes)
+    fs::remove_dir_all(detached).map_err(at(detached))?;
+    Ok(bytes)
 }
 
 pub(super) fn size(directory: &Path) -> u64 {
@@ -324,6 +340,29 @@ fn device(options: &VolumeOptions, volume: PathBuf, copies: bool) -> Option<Moun
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn damaged_options_are_reported_with_their_file_and_a_repair_that_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+        let options = VolumeOptions::default();
+        volumes.create("db", &options).unwrap();
+        let record = dir.path().join("volumes/db/options.json");
+        fs::write(&record, [0; 8]).unwrap();
+        for error in [
+            volumes.list().unwrap_err(),
+            volumes.find("db").unwrap_err(),
+            volumes.read_or_store_options("db", &options).unwrap_err(),
+        ] {
+            let message = error.to_string();
+            assert!(
+                message.contains("volumes/db/options.json is damaged"),
+                "{message}"
+            );
+        }
+        fs::write(&record, "{}").unwrap();
+        assert_eq!(volumes.create("db", &options).unwrap(), options);
+    }
 
     #[test]
     fn volumes_are_listed_with_their_names() {

@@ -130,8 +130,12 @@ impl CopyDirectory {
     }
 
     fn read(&self) -> io::Result<Option<CopyRecord>> {
-        match fs::read(self.0.join(RECORD)) {
-            Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
+        let path = self.0.join(RECORD);
+        match fs::read(&path).map_err(muster_files::at(&path)) {
+            Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
+                let message = format!("{} is damaged ({error})", path.display());
+                io::Error::new(ErrorKind::InvalidData, message)
+            }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }

@@ -80,7 +80,8 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             ]
         });
         let if_empty =
-            "No routes yet. Add one with `muster service update --route-add HOST:PORT SERVICE`.";
+            "No routes yet. Add one with `muster service update --route-add HOST:PORT SERVICE`, or with \
+             x-muster.routes in the Compose file.";
         table(
             view,
             "All routes",
