@@ -54,7 +54,7 @@ fn a_release_that_fails_every_request_is_a_problem_and_a_probe_is_none() {
     assert_eq!(problem.field("Impaired"), "shop.test");
     laptop.until("grep 'shop.test is failing, because service shop responds with errors' ops");
     laptop.until(
-        r#"curl -fsS --unix-socket $SOCKET0 http://localhost/metrics >metrics
+        r#"curl -fsS --unix-socket $(dirname $SOCKET0)/docker.sock http://localhost/metrics >metrics
         grep 'muster_site_troubled{site="shop.test",state="failing"} 1' metrics"#,
     );
     problem.follow("undo the update");
@@ -71,7 +71,8 @@ fn a_release_that_listens_at_another_port_is_rolled_back_or_reported() {
     let listen_elsewhere = "admin service update -q --args 'httpd -f -p 81'";
     for (mode, port) in [("ingress", 8080), ("host", 8081)] {
         laptop.ok(&format!(
-            "{create} --name {mode} --update-progress-deadline 12s -p mode={mode},published={port},target=80 app:1 serve"
+            "{create} --name {mode} --update-progress-deadline 12s \
+             -p mode={mode},published={port},target=80 app:1 serve"
         ));
         laptop.fails(&format!("{listen_elsewhere} {mode}"), "roll");
         laptop.until(&format!("curl -fsm 5 http://$HOST0:{port}/"));

@@ -61,7 +61,6 @@ fn variants(kind: v1::ProblemKind) -> Vec<v1::Problem> {
         |problem| {
             problem.backup_at = Some(NOW.millis());
             problem.lacks_restore_command = true;
-            problem.is_after_update = true;
             problem.is_udp = true;
         },
     ];

@@ -1,6 +1,7 @@
 //! Deployments of stacks, with the real planner and fake agents.
 
 mod admission;
+mod clients;
 mod data;
 mod harness;
 mod homes;
@@ -9,7 +10,6 @@ mod peers;
 mod rollbacks;
 mod routes;
 mod selection;
-mod sites;
 mod sites;
 mod standbys;
 mod stopped;

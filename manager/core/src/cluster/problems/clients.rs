@@ -1,13 +1,13 @@
 //! Problems that clients have although the tasks are ready: errors of a route, and refused connections.
 
-use std::{cell::LazyCell, collections::BTreeSet};
+use std::{cell::LazyCell, collections::BTreeSet, time::Duration};
 
 use muster_types::{
     endpoint::Protocol,
     problem::{Problem, ProblemCause},
     route::table::RouteRule,
     service::Service,
-    stack::{self, Stack},
+    stack::{self, RevisionCause, RevisionStatus, Stack},
     task::Task,
     time::Timestamp,
 };
@@ -19,6 +19,9 @@ use crate::{
     stacks::dependencies::Dependencies,
     state::State,
 };
+
+/// Time for which an update is the likely cause of a problem.
+const UPDATE_SUSPECTED: Duration = Duration::from_hours(24);
 
 pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Problem> {
     let mut problems = failing_routes(state, facts, down);
@@ -63,7 +66,7 @@ fn failing_routes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Pr
 }
 
 /// Whoever stops a service knows what its clients get.
-pub(crate) fn is_wanted(service: &Service) -> bool {
+pub(super) fn is_wanted(service: &Service) -> bool {
     !service.is_dormant() && service.spec.mode.replicas() != Some(0)
 }
 
@@ -100,8 +103,32 @@ fn last_change(
         .unwrap_or(Timestamp::EPOCH)
 }
 
-pub(super) fn stack_of<'a>(state: &'a State, service: &Service) -> Option<&'a Stack> {
+fn stack_of<'a>(state: &'a State, service: &Service) -> Option<&'a Stack> {
     state.stack(stack::owner(&service.spec.labels)?)
+}
+
+/// Returns whether a rollback would undo a recent update: that of the stack, or of a service without one.
+pub(super) fn is_after_update(state: &State, service: &Service, now: Timestamp) -> bool {
+    if stack::owner(&service.spec.labels).is_some() {
+        let revisions = stack_of(state, service).map(|stack| stack.revisions.split_last());
+        return revisions.flatten().is_some_and(|(latest, earlier)| {
+            latest.cause == RevisionCause::Deploy
+                && latest.status == RevisionStatus::Deployed
+                && now.since(latest.created_at) < UPDATE_SUSPECTED
+                && earlier
+                    .iter()
+                    .any(|revision| revision.status == RevisionStatus::Deployed)
+        });
+    }
+    let has_changed = service.previous.as_ref().is_some_and(|previous| {
+        previous.template_version != service.template_version
+            || previous.spec.endpoint != service.spec.endpoint
+    });
+    let is_rollback = service
+        .rollout
+        .as_ref()
+        .is_some_and(|rollout| rollout.state.is_rollback());
+    has_changed && !is_rollback && now.since(service.updated_at) < UPDATE_SUSPECTED
 }
 
 /// A task of which nothing is known may listen.

@@ -51,9 +51,12 @@ fn of_stack(state: &State, problem: &Problem) -> Option<StepFacts> {
 fn of_service(state: &State, leader: &LeaderFacts<'_>, problem: &Problem) -> Option<StepFacts> {
     let service = state.service_named(&problem.subject.name)?;
     let waiting = obstacle(state, leader, service, &problem.cause);
+    // A rollback does not bring back the service that a route depends on.
+    let has_other_cause =
+        problem.caused_by.is_some() && matches!(problem.cause, ProblemCause::RouteFailing { .. });
     Some(StepFacts {
         lacks_earlier_version: service.previous.is_none(),
-        is_after_update: clients::is_after_update(state, service, leader.now),
+        is_after_update: !has_other_cause && clients::is_after_update(state, service, leader.now),
         unmet_setting: waiting.as_ref().and_then(unmet_setting),
         ..StepFacts::default()
     })

@@ -1,246 +1,184 @@
-//! What `muster status` says about the clients of a stack, and the ports that its new tasks wait for.
+//! What `cluster check` and plans say about the sites of a stack.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use muster_core::{
-    assign::awaited_ports,
-    cluster::problems::{self, LeaderFacts},
-    routing::{self, traffic::RouteTraffic},
-    volumes::node_name,
+    cluster::{
+        host_loss::{self, HostLoss, LossQuery},
+        liveness::ClusterView,
+    },
+    command::{Command, VolumeCommand},
+    routing,
 };
 use muster_types::{
-    assignment::AwaitedPorts,
-    id::TaskId,
-    problem::{Incident, Problem, SiteState},
-    route::{
-        report::{RequestCounts, TaskListeners},
-        table::RouteTable,
-    },
-    task::Task,
+    id::NodeId, node::NodeState, route::table::RouteTable, service::MAY_STOP_LABEL,
+    stack::RevisionStatus,
 };
 
 use super::harness::{StackFile, StackWorld};
+use crate::{
+    operations::view,
+    world::{World, node_id},
+};
 
-const SITE: &str = "shop.test";
+const WEB: &str = "web replicas=2 max-per-node=1 route=shop.test:80 after=migrate";
+const MIGRATE: &str = "migrate image=job-1 job=1 restart=none after=db";
 
-/// A stack, with what the nodes have reported to the leader.
-struct ObservedStack {
-    stack: StackWorld,
-    traffic: RouteTraffic,
-    listeners: BTreeMap<TaskId, TaskListeners>,
+fn empty() -> StackWorld {
+    let mut shop = StackWorld::new();
+    shop.world.commit(Command::Volumes(VolumeCommand::Confirm));
+    shop
 }
 
-fn shop(api: &str) -> StackFile {
-    StackFile::new(&[
-        "db",
-        "migrate image=job-1 job=1 restart=none after=db",
-        &format!("api image={api} after=migrate"),
-        "web route=shop.test:80 after=api",
-        "blog route=blog.test:80",
-        "admin route=admin.test:80 replicas=0 after=db",
-    ])
+fn deploy(shop: &mut StackWorld, db: &str) {
+    let file = StackFile::new(&[db, MIGRATE, WEB]);
+    assert_eq!(shop.deploy(&file), RevisionStatus::Deployed);
+    shop.run_for(Duration::from_secs(5));
 }
 
-fn listeners(open: &[u16], closed: &[u16]) -> TaskListeners {
-    TaskListeners {
-        open: open.iter().copied().collect(),
-        closed: closed.iter().copied().collect(),
-        ..TaskListeners::default()
-    }
+fn shop(db: &str) -> StackWorld {
+    let mut shop = empty();
+    deploy(&mut shop, db);
+    shop
 }
 
-impl ObservedStack {
-    fn deploy(file: &StackFile) -> Self {
-        let mut stack = StackWorld::new();
-        stack.deploy(file);
-        Self {
-            stack,
-            traffic: RouteTraffic::default(),
-            listeners: BTreeMap::new(),
-        }
-    }
-
-    /// One client gets two errors a second.
-    fn fail_for(&mut self, seconds: u32) {
-        let counts = RequestCounts {
-            statuses: [0, 0, 0, 0, 2],
-            errors: 2,
-            ..RequestCounts::default()
-        };
-        let report = BTreeMap::from([(SITE.to_owned(), counts)]);
-        for _ in 0..seconds {
-            self.stack.run_for(Duration::from_secs(1));
-            self.traffic
-                .record(&BTreeMap::new(), &report, self.stack.world.now);
-        }
-    }
-
-    fn tasks(&self, service: &str) -> Vec<&Task> {
-        let tasks = self
-            .stack
-            .world
-            .state
-            .tasks_of_service(self.stack.service(service).id);
-        tasks.filter(|task| task.is_active()).collect()
-    }
-
-    /// Leaves out that these clusters have no store for backups.
-    fn problems(&self) -> Vec<Problem> {
-        let world = &self.stack.world;
-        let services = routing::services(&world.state).into_iter();
-        let routes = RouteTable {
-            services: services
-                .map(|(id, routed)| (id, Arc::new(routed)))
-                .collect(),
+/// The managers are no nodes of the test, so no loss takes the quorum.
+fn query(world: &World) -> LossQuery {
+    let routed = routing::services(&world.state).into_iter();
+    LossQuery {
+        voters: (11..=13).map(|node| (node_id(node), true)).collect(),
+        routes: Arc::new(RouteTable {
+            services: routed.map(|(id, routed)| (id, Arc::new(routed))).collect(),
             ..RouteTable::default()
-        };
-        let nodes = world.state.nodes();
-        let facts = LeaderFacts {
-            now: world.now,
-            liveness: world.liveness(),
-            voters: &BTreeMap::new(),
-            closed_ports: &BTreeMap::new(),
-            routes: &routes,
-            dead_ports: &Default::default(),
-            listeners: &self.listeners,
-            route_traffic: &self.traffic,
-            probers: &[],
-            foreign_writers: &BTreeMap::new(),
-            failed_pins: &BTreeMap::new(),
-            missed_writes: &[],
-            volume_sizes: &BTreeMap::new(),
-            node_names: &nodes
-                .map(|node| (node.id, node_name(&world.state, node.id)))
-                .collect(),
-        };
-        let mut problems = problems::list(&world.state, &facts);
-        problems.retain(|problem| problem.cause.kind() != "backup-missing");
-        problems
+        }),
+        ..LossQuery::default()
     }
+}
 
-    fn headlines(&self) -> Vec<String> {
-        let problems = self.problems();
-        Incident::group(&problems)
-            .iter()
-            .map(Incident::headline)
-            .collect()
-    }
+fn node_of_db(shop: &StackWorld) -> NodeId {
+    let mut tasks = shop.world.state.tasks_of_service(shop.service("db").id);
+    let task = tasks.find(|task| task.is_active()).expect("a task");
+    task.node_id.expect("a node")
+}
 
-    /// Makes every task of the service fail, without a rollback.
-    fn crash(&mut self, service: &str) {
-        self.stack.update_by_hand(service, "order=stop-first");
-        self.stack.update_by_hand(service, "action=continue");
-        self.stack.update_by_hand(service, "image=broken");
-        self.stack.run_for(Duration::from_mins(1));
+fn losses(world: &World) -> Vec<HostLoss> {
+    host_loss::check(view(world), &query(world))
+}
+
+fn loss_of_db(shop: &StackWorld) -> HostLoss {
+    let node = node_of_db(shop);
+    let mut losses = losses(&shop.world).into_iter();
+    losses
+        .find(|loss| loss.nodes.contains(&node))
+        .expect("a loss")
+}
+
+fn sentences(world: &World, loss: &HostLoss) -> Vec<String> {
+    let sites = loss.sites.iter();
+    sites.map(|site| site.describe(world.now)).collect()
+}
+
+fn advice(loss: &HostLoss) -> String {
+    let steps = loss.effects.iter().filter_map(|effect| effect.next_step());
+    let steps: Vec<String> = steps.map(|step| step.to_string()).collect();
+    steps.join("\n")
+}
+
+#[test]
+fn a_site_is_offline_without_the_host_of_a_service_that_it_depends_on() {
+    let shop = shop("db pinned=data");
+    for loss in losses(&shop.world) {
+        let expected: &[&str] = if loss.nodes.contains(&node_of_db(&shop)) {
+            &[
+                "shop.test is offline until the host returns; no backup of volume data outlives the host",
+            ]
+        } else {
+            &[]
+        };
+        assert_eq!(sentences(&shop.world, &loss), expected);
     }
 }
 
 #[test]
-fn a_release_that_fails_its_requests_is_a_problem_until_its_rollback() {
-    let mut observed = ObservedStack::deploy(&shop("api-1"));
-    observed.stack.deploy(&shop("api-2"));
-    observed.fail_for(20);
-    assert_eq!(observed.headlines(), [""; 0]);
-    observed.fail_for(20);
+fn a_site_is_only_interrupted_by_a_service_that_restarts() {
+    let shop = shop("db");
     assert_eq!(
-        observed.headlines(),
-        ["shop.test is failing, because service web responds with errors"]
+        sentences(&shop.world, &loss_of_db(&shop)),
+        ["shop.test is interrupted by the restart of service db"]
     );
-    let problems = observed.problems();
-    assert_eq!(SiteState::of(SITE, &problems), SiteState::Failing);
-    assert_eq!(SiteState::of("blog.test", &problems), SiteState::Serving);
+}
+
+#[test]
+fn an_accepted_stop_still_takes_the_site_offline() {
+    let mut shop = shop("db pinned=data");
+    let db = shop.service("db").clone();
+    let mut spec = Box::new(db.spec);
+    spec.labels
+        .insert(MAY_STOP_LABEL.to_owned(), "true".to_owned());
+    shop.world.commit(Command::UpdateService {
+        id: db.id,
+        version: db.version,
+        spec,
+    });
+    shop.run_for(Duration::from_secs(5));
+    let loss = loss_of_db(&shop);
+    let said = sentences(&shop.world, &loss).join("\n");
     assert!(
-        problems[0]
-            .to_string()
-            .contains("muster stack rollback shop"),
-        "{}",
-        problems[0]
+        said.starts_with("shop.test is offline until the host returns, as may_stop allows"),
+        "{said}"
     );
-    observed.stack.roll_back(None);
-    assert_eq!(observed.headlines(), [""; 0]);
+    assert!(advice(&loss).contains("muster volume backup data"));
 }
 
 #[test]
-fn an_incident_names_the_sites_that_depend_on_its_service() {
-    let mut observed = ObservedStack::deploy(&shop("api-1"));
-    observed.crash("db");
-    assert_eq!(
-        observed.headlines(),
-        ["shop.test is impaired, and db is offline, because service db keeps failing"]
-    );
-    observed.fail_for(40);
-    assert_eq!(
-        observed.headlines(),
-        ["shop.test is failing, and db is offline, because service db keeps failing"]
-    );
-}
-
-#[test]
-fn the_errors_of_a_site_that_is_offline_are_no_second_problem() {
-    let mut observed = ObservedStack::deploy(&shop("api-1"));
-    observed.crash("web");
-    observed.fail_for(40);
-    assert_eq!(
-        observed.headlines(),
-        ["shop.test is offline, because service web keeps failing"]
-    );
-}
-
-#[test]
-fn a_service_is_a_problem_only_if_no_task_listens_at_any_published_port() {
-    let file = StackFile::new(&["web replicas=2 port=8080:80 port=8443:443"]);
-    let mut observed = ObservedStack::deploy(&file);
-    let tasks: Vec<TaskId> = observed.tasks("web").iter().map(|task| task.id).collect();
-    observed
-        .listeners
-        .insert(tasks[0], listeners(&[], &[80, 443]));
-    assert_eq!(
-        observed.headlines(),
-        [""; 0],
-        "nothing is known of the other task"
-    );
-    observed
-        .listeners
-        .insert(tasks[1], listeners(&[443], &[80]));
-    assert_eq!(observed.headlines(), [""; 0]);
-    observed
-        .listeners
-        .insert(tasks[1], listeners(&[], &[80, 443]));
-    let problems = observed.problems();
-    assert_eq!(problems[0].cause.kind(), "port-refused");
-    assert!(
-        problems[0]
-            .reason()
-            .contains("nothing listens at ports 80 and 443"),
-        "{}",
-        problems[0]
-    );
-    assert_eq!(SiteState::of("web", &problems), SiteState::Offline);
-}
-
-#[test]
-fn a_new_task_waits_for_the_published_ports_of_its_predecessor() {
-    for mode in ["port", "host-port"] {
-        let file = |image: &str, target: u16| {
-            StackFile::new(&[&format!(
-                "web image={image} {mode}=8080:{target} {mode}=8090:90 {mode}=8091:91"
-            )])
-        };
-        let mut observed = ObservedStack::deploy(&file("first", 80));
-        let images = &mut observed.stack.world.agents.images;
-        images.entry("slow".to_owned()).or_default().start = Some(Duration::from_secs(20));
-        let plan = observed.stack.plan(&file("slow", 81)).expect("a plan");
-        observed.stack.begin(plan);
-        observed.stack.run_for(Duration::from_secs(10));
-        let state = &observed.stack.world.state;
-        let tasks = observed.tasks("web").into_iter();
-        let awaited =
-            tasks.filter_map(|task| awaited_ports::of(state, task.id, |_| listeners(&[80], &[90])));
-        let expected = AwaitedPorts {
-            targets: [81].into(),
-            are_required: true,
-            undecided: [91].into(),
-        };
-        assert_eq!(awaited.collect::<Vec<_>>(), [expected], "{mode}");
+fn a_site_that_is_offline_survives_no_further_loss() {
+    let mut shop = shop("db pinned=data");
+    let node = node_of_db(&shop);
+    shop.world.set_liveness(node, NodeState::Down);
+    shop.run_for(Duration::from_secs(60));
+    let losses = losses(&shop.world);
+    assert_eq!(losses.len(), 2);
+    for loss in losses {
+        assert_eq!(
+            sentences(&shop.world, &loss),
+            ["shop.test is offline, and lacks service db already"]
+        );
     }
+}
+
+#[test]
+fn the_advice_for_a_stack_names_keys_and_silences_nothing() {
+    for (db, key) in [
+        ("db pinned=data", "`x-muster.standby.max_loss`"),
+        ("db pinned=data", "`services.db.volumes`"),
+        (
+            "db avoid=n2 avoid=n3",
+            "`services.db.deploy.placement.constraints`",
+        ),
+        ("db volume=cache", "`volumes.cache.x-muster.scope`"),
+    ] {
+        let advice = advice(&loss_of_db(&shop(db)));
+        assert!(advice.contains(key), "{advice}");
+        assert!(!advice.contains("may_stop"), "{advice}");
+        assert!(!advice.contains("service update"), "{advice}");
+    }
+}
+
+#[test]
+fn a_plan_names_the_site_that_a_loss_would_take_offline() {
+    let mut shop = empty();
+    let state = &shop.world.state.clone();
+    deploy(&mut shop, "db pinned=data");
+    let world = &shop.world;
+    let before = ClusterView {
+        state,
+        ..view(world)
+    };
+    assert_eq!(
+        host_loss::warnings(before, &world.state, query(world).voters),
+        [
+            "the loss of one node would then stop service db, and take shop.test offline; `muster cluster check` \
+          shows why"
+        ]
+    );
 }
