@@ -42,10 +42,18 @@ async fn newest_backup(daemon: &Daemon, name: &str) -> Result<String, Error> {
         store: String::new(),
     };
     let listed = daemon.volumes().list_backups(request).await?.into_inner();
+    let volumes = daemon.list_volumes(Vec::new(), false).await?;
+    let has_regular_dumps = volumes
+        .iter()
+        .filter(|volume| volume.name == name)
+        .filter_map(|volume| volume.backup.as_ref())
+        .any(|status| status.method == "command");
+    // As in `volume restore`, an occasional dump does not displace the backups of the files.
     let newest = listed
         .backups
         .into_iter()
-        .rfind(|backup| backup.origin() == v1::stored_backup::Origin::Own);
+        .filter(|backup| backup.origin() == v1::stored_backup::Origin::Own)
+        .max_by_key(|backup| (has_regular_dumps || !backup.is_dump, backup.created_at));
     match newest {
         Some(backup) if backup.shrunk_from_bytes.is_none() => Ok(backup.id),
         Some(_) => Err(Error::Failed(format!(

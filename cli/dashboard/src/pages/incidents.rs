@@ -97,7 +97,7 @@ pub(super) fn cards(view: &View<'_>, concerns: impl Fn(&Problem) -> bool) -> Mar
     let is_cut = incidents.len() > shown_max
         || incidents
             .iter()
-            .any(|incident| incident.effects.len() > shown_max);
+            .any(|incident| incident.effects.len() >= shown_max);
     html! { div.problems {
         @for incident in incidents.iter().take(shown_max) { (card(view, incident, shown_max)) }
         @if is_cut { p { a href=(view.location.with("problems", "all")) { "Show all problems" } } }
@@ -110,7 +110,7 @@ fn card(view: &View<'_>, incident: &Incident<'_>, shown_max: usize) -> Markup {
     let Some((_, root_reason, root_step)) = entries.next() else {
         return Markup::default();
     };
-    let effects: Vec<_> = entries.take(shown_max).collect();
+    let effects: Vec<_> = entries.collect();
     let steps_of_effects = effects
         .iter()
         .filter_map(|(problem, _, next_step)| Some((&problem.subject, next_step.clone()?)));
@@ -133,10 +133,10 @@ fn card(view: &View<'_>, incident: &Incident<'_>, shown_max: usize) -> Markup {
         } @else if !is_node_down {
             p { (subject_link(&root.subject)) ": " (parts::message(&root_reason)) }
         }
-        ul.ways aria-label="Next steps" { @for way in &ways { (way_out(view, way)) } }
+        ul.ways aria-label="Next steps" { @for way in ways.iter().take(shown_max) { (way_out(view, way)) } }
         @if !effects.is_empty() { details {
             summary { (show::counted(incident.effects.len(), "effect")) }
-            @for (problem, reason, next_step) in &effects { div {
+            @for (problem, reason, next_step) in effects.iter().take(shown_max) { div {
                 header { strong { (subject_link(&problem.subject)) } (kind(problem)) }
                 p { (parts::sentence(reason)) }
                 @if let Some(next_step) = next_step { p.muted { "Next: " (parts::message(&next_step.to_string())) } }

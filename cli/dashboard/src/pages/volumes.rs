@@ -419,7 +419,10 @@ fn backup_row<'a>(
         Cell::text("")
     };
     let action = if backup.is_dump {
-        Cell::Message("load a dump with `volume restore --from`".into())
+        let id = backup.short_id();
+        Cell::Message(
+            format!("load this dump with `muster volume restore {volume_name} --from {id}`").into(),
+        )
     } else {
         Cell::Custom(
             0,
