@@ -248,6 +248,20 @@ impl TaskHarness {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_step_that_hangs_misses_its_deadline_and_a_slow_pull_does_not() {
+    for (script, is_stalled) in [
+        ("MUSTER_SIM_FETCH_MS=500000", false),
+        ("MUSTER_SIM_PREPARE_MS=500000", true),
+        ("MUSTER_SIM_START_MS=500000", true),
+    ] {
+        let bench = TaskHarness::new(assignment(&[script], |_| {}));
+        tokio::time::sleep(super::deadlines::SHORT_STEP * 2).await;
+        let missed = bench.context.deadlines.missed();
+        assert_eq!(!missed.is_empty(), is_stalled, "{script}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_whole_life() {
     let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_START_MS=250"], |a| {
         a.desired = DesiredState::Ready

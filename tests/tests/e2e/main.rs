@@ -43,6 +43,7 @@ mod doctor;
 mod engine_api;
 mod engine_restart;
 mod exec;
+mod failed_disks;
 mod failover;
 mod foreign_containers;
 mod former_data;
