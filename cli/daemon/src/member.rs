@@ -388,7 +388,7 @@ impl Member {
         });
         self.environment
             .proxy
-            .open(services, Arc::new(handle.replica().clone()));
+            .open(services, Arc::new(handle.clone()));
         self.environment.proxy.share(gateway);
         self.manager = Some(ManagerPart { handle, part });
     }

@@ -159,7 +159,7 @@ fn root_params(cluster: ClusterId, now: Timestamp) -> CertificateParams {
     params.distinguished_name = subject(&format!("muster {cluster}"), cluster);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    valid_for(&mut params, now, CA_VALIDITY);
+    valid_as_root(&mut params, now);
     params
 }
 
@@ -196,6 +196,13 @@ pub(super) fn valid_for(params: &mut CertificateParams, now: Timestamp, span: Du
     let now = now.since(Timestamp::EPOCH);
     params.not_before = epoch + now.saturating_sub(CLOCK_SKEW);
     params.not_after = epoch + now + span;
+}
+
+/// A root is not renewed, so its time begins early enough whatever the clock shows.
+pub(super) fn valid_as_root(params: &mut CertificateParams, now: Timestamp) {
+    let begin = now.min(Timestamp::EARLIEST_PLAUSIBLE);
+    let end = now.max(Timestamp::EARLIEST_PLAUSIBLE) + CA_VALIDITY;
+    valid_for(params, begin, end.since(begin));
 }
 
 /// Returns the cluster of a CA certificate, and the certified key as a SubjectPublicKeyInfo.

@@ -14,6 +14,7 @@ use super::{
     error::CaError,
     node_key::NodeKey,
     peer::{self, CertifiedRole, PeerIdentity},
+    validity::CLOCK_SKEW,
 };
 
 /// A node's certificate and key with the roots it trusts, in PEM.
@@ -80,6 +81,18 @@ impl Credentials {
         let (issued_at, expires_at) = peer::span(&certificate).ok_or(CaError::NoCertificate)?;
         let chance = certificate.raw_serial().last().copied().unwrap_or_default();
         Ok(renewal(issued_at, expires_at, chance))
+    }
+
+    /// Returns whether the certificate's time has not begun, as after an issuer whose clock was ahead. A clock that
+    /// cannot be right proves nothing about a certificate.
+    #[must_use]
+    pub fn is_premature(&self, now: Timestamp) -> bool {
+        let issued_at = self
+            .certificate()
+            .ok()
+            .and_then(|der| peer::issued_at(&der));
+        now >= Timestamp::EARLIEST_PLAUSIBLE
+            && issued_at.is_some_and(|issued_at| issued_at > now + CLOCK_SKEW)
     }
 
     fn certificate(&self) -> Result<CertificateDer<'static>, CaError> {

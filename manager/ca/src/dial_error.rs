@@ -45,12 +45,13 @@ pub enum DialError {
     )]
     OtherNode { address: String, expected: String },
     #[error(
-        "the certificate of the node at {address} has expired, or the clock of this host is ahead; set the clocks of \
-         both hosts, and start the daemon there again so that it renews the certificate"
+        "the certificate of the node at {address} has expired by this host's clock; compare `date` on both hosts and \
+         correct the wrong one, because a node with a right clock renews its certificate by itself"
     )]
     Expired { address: String },
     #[error(
-        "the certificate of the node at {address} is not valid yet; set the clock of this host"
+        "the certificate of the node at {address} is not valid yet by this host's clock; compare `date` on both hosts \
+         and correct the wrong one, because a node with a right clock renews its certificate by itself"
     )]
     NotYetValid { address: String },
     #[error(
@@ -139,6 +140,12 @@ impl DialError {
             }
             _ => Self::OtherAuthority { address },
         }
+    }
+
+    /// Returns whether this host's clock is outside of the time of the other node's certificate.
+    #[must_use]
+    pub fn is_about_dates(&self) -> bool {
+        matches!(self, Self::Expired { .. } | Self::NotYetValid { .. })
     }
 
     /// Returns the underlying reason from an error of tonic, if a connection could not be made.

@@ -59,6 +59,11 @@ pub enum PresentedCertificate {
     Invalid(InvalidCertificate),
     /// A certificate of this cluster's CA. It may have expired, which the time of its use decides.
     Certificate(PeerIdentity),
+    /// A certificate of this cluster's CA whose time has not begun. Either this host's clock is behind, or the issuer's
+    /// was ahead.
+    NotYetValid(PeerIdentity),
+    /// A certificate of this cluster's CA whose grace period is over.
+    LongExpired(PeerIdentity),
 }
 
 /// Reasons for which a certificate is invalid.
@@ -68,6 +73,8 @@ pub enum InvalidCertificate {
     OtherAuthority,
     NotYetValid,
     LongExpired,
+    /// It has expired by this host's clock, but so has this host's own certificate.
+    WrongClock,
     /// Its key is not that of a member, and the key of its CA may be stolen.
     UnknownKey,
 }
@@ -182,6 +189,9 @@ impl IdentityKeeper {
         if let Some(identity) = current.verified.get(chain, unix) {
             return PresentedCertificate::Certificate(identity);
         }
+        let mut classify: fn(PeerIdentity) -> PresentedCertificate =
+            PresentedCertificate::Certificate;
+        // Outside of the certificate's time, all other conditions must still hold.
         let verdict = match current.callers.verify_client_cert(leaf, rest, unix) {
             Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext {
                 not_after,
@@ -189,10 +199,18 @@ impl IdentityKeeper {
             })) => {
                 let grace = peer::life(leaf).unwrap_or_default().max(GRACE_MIN);
                 if unix.as_secs().saturating_sub(not_after.as_secs()) > grace.as_secs() {
-                    return PresentedCertificate::Invalid(InvalidCertificate::LongExpired);
+                    if current.identity.expires_at < now {
+                        return PresentedCertificate::Invalid(InvalidCertificate::WrongClock);
+                    }
+                    classify = PresentedCertificate::LongExpired;
                 }
-                // All other conditions must still hold.
                 current.callers.verify_client_cert(leaf, rest, not_after)
+            }
+            Err(rustls::Error::InvalidCertificate(
+                rustls::CertificateError::NotValidYetContext { not_before, .. },
+            )) => {
+                classify = PresentedCertificate::NotYetValid;
+                current.callers.verify_client_cert(leaf, rest, not_before)
             }
             verdict => verdict,
         };
@@ -203,8 +221,11 @@ impl IdentityKeeper {
                         root: current.root_of(leaf, identity.expires_at),
                         ..identity
                     };
-                    current.verified.insert(chain, unix, identity);
-                    PresentedCertificate::Certificate(identity)
+                    let presented = classify(identity);
+                    if presented == PresentedCertificate::Certificate(identity) {
+                        current.verified.insert(chain, unix, identity);
+                    }
+                    presented
                 }
                 Some(_) | None => PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority),
             },

@@ -117,6 +117,11 @@ pub(super) fn life(certificate_der: &[u8]) -> Option<Duration> {
     Some(expires_at.since(issued_at))
 }
 
+pub(super) fn issued_at(certificate_der: &[u8]) -> Option<Timestamp> {
+    let (_, certificate) = parse_x509_certificate(certificate_der).ok()?;
+    Some(span(&certificate)?.0)
+}
+
 /// Returns the times of issue and of expiry. The beginning in the certificate lies [`CLOCK_SKEW`]
 /// before the issue, which is longer than a short-lived certificate lives.
 pub(super) fn span(certificate: &X509Certificate<'_>) -> Option<(Timestamp, Timestamp)> {

@@ -18,7 +18,7 @@ use x509_parser::{extensions::GeneralName, time::ASN1Time};
 
 use super::{
     ClusterKey,
-    authority::{serial, valid_for},
+    authority::{serial, valid_as_root, valid_for},
     validity::CA_VALIDITY,
 };
 
@@ -160,7 +160,7 @@ fn root_params(cluster: ClusterId, now: Timestamp) -> CertificateParams {
     );
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    valid_for(&mut params, now, CA_VALIDITY);
+    valid_as_root(&mut params, now);
     params
 }
 
@@ -206,7 +206,7 @@ pub fn constrain_root<'a>(
             !PRIVATE_SUFFIXES.contains(&suffix.as_str())
                 && !permitted.iter().any(|name| name.ends_with(suffix))
         });
-    let mut params = root_params(cluster, root.not_before);
+    let mut params = root_params(cluster, root.not_after.minus(CA_VALIDITY));
     params.serial_number = Some(serial()?);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.name_constraints = Some(NameConstraints {

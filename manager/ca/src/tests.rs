@@ -142,7 +142,10 @@ impl Drop for Server {
 fn certificate(presented: PresentedCertificate) -> PeerIdentity {
     match presented {
         PresentedCertificate::Certificate(identity) => identity,
-        PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => panic!("{presented:?}"),
+        PresentedCertificate::Nothing
+        | PresentedCertificate::Invalid(_)
+        | PresentedCertificate::NotYetValid(_)
+        | PresentedCertificate::LongExpired(_) => panic!("{presented:?}"),
     }
 }
 
@@ -266,11 +269,16 @@ async fn an_expired_certificate_counts_during_its_grace_period() {
     assert_eq!(certificate(at(expires_at + life)).node_id, WORKER);
     assert_eq!(
         at(expires_at + life + Duration::from_secs(2)),
-        PresentedCertificate::Invalid(InvalidCertificate::LongExpired)
+        PresentedCertificate::LongExpired(certificate(presented))
     );
     assert_eq!(
         at(Timestamp::EPOCH),
-        PresentedCertificate::Invalid(InvalidCertificate::NotYetValid)
+        PresentedCertificate::NotYetValid(certificate(presented))
+    );
+    assert_eq!(
+        at(expires_at + NODE_VALIDITY * 4),
+        PresentedCertificate::Invalid(InvalidCertificate::WrongClock),
+        "the manager's own certificate has expired too"
     );
     assert_eq!(
         manager.presented(None, now()),
@@ -280,6 +288,50 @@ async fn an_expired_certificate_counts_during_its_grace_period() {
         manager.presented(Some(&[]), now()),
         PresentedCertificate::Nothing
     );
+}
+
+#[test]
+fn a_certificate_from_the_future_names_its_node_only_if_the_cluster_has_signed_it() {
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+    let later = wall_time() + Duration::from_hours(70 * 24);
+    let other = self::authority();
+    let authority = authority();
+    let manager = keeper(&authority, MANAGER, Role::Manager);
+    let [own, foreign] = [&authority, &other].map(|issuer| {
+        Credentials::issue(issuer, WORKER, CertifiedRole::Worker, later, NODE_VALIDITY).unwrap()
+    });
+    let present = |credentials: &Credentials| {
+        let leaf = CertificateDer::from_pem_slice(credentials.cert_pem.as_bytes()).unwrap();
+        manager.presented(Some(&[leaf]), wall_time())
+    };
+    for _twice in 0..2 {
+        assert!(
+            matches!(present(&own), PresentedCertificate::NotYetValid(identity) if identity.node_id == WORKER)
+        );
+    }
+    assert_eq!(
+        present(&foreign),
+        PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority)
+    );
+    assert!(own.is_premature(wall_time()));
+    assert!(!own.is_premature(later));
+    assert!(
+        !own.is_premature(Timestamp::EPOCH),
+        "this clock is the wrong one"
+    );
+}
+
+#[test]
+fn a_root_from_the_future_vouches_for_certificates_of_today() {
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+    let later = wall_time() + Duration::from_hours(365 * 24);
+    let former = authority();
+    let next = Authority::create(former.cluster(), later).unwrap();
+    let crossed = former.certify(&next, later).unwrap();
+    let leaf = credentials(&next, WORKER, Role::Worker).cert_pem;
+    let chain = [leaf, crossed].map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap());
+    let presented = keeper(&former, MANAGER, Role::Manager).presented(Some(&chain), wall_time());
+    assert_eq!(certificate(presented).node_id, WORKER);
 }
 
 #[test]

@@ -40,7 +40,7 @@ enum Audience {
     Managers,
     /// Hosts without a certificate, directly or forwarded by another manager.
     Newcomers,
-    /// Members, including those whose certificate has expired.
+    /// Members, including those whose certificate has expired or is not valid yet.
     Renewers,
 }
 
@@ -144,13 +144,18 @@ pub enum AccessDenied {
     )]
     OtherAuthority,
     #[error(
-        "the certificate that was shown expired too long ago to be renewed; run \
+        "the certificate that was shown expired too long ago to be renewed; if `date` is right on the hosts, run \
          `muster leave --force` on its node and join it again"
     )]
     LongExpired,
     #[error(
-        "the certificate that was shown is not valid yet by this manager's clock; set the clocks \
-         of both hosts"
+        "by the clock of the node that was called, both its own certificate and the one that was shown have expired; \
+         correct that clock if `date` is wrong there, and try again in a moment"
+    )]
+    WrongClock,
+    #[error(
+        "the certificate that was shown is not valid yet by the clock of the node that was called; compare `date` on \
+         both hosts and correct the wrong one, because a node with a right clock renews its certificate by itself"
     )]
     NotYetValid,
     #[error(
@@ -199,6 +204,7 @@ impl AccessDenied {
             Self::NoCertificate
             | Self::OtherAuthority
             | Self::LongExpired
+            | Self::WrongClock
             | Self::NotYetValid
             | Self::Expired(_) => Code::Unauthenticated,
             Self::Unlisted(_) | Self::UnknownKey => Code::Unavailable,
@@ -290,6 +296,10 @@ fn admit(audience: Audience, caller: Caller) -> Result<(), AccessDenied> {
             Renewers => Ok(()),
             Host | Users | Nodes | Managers | Newcomers => Err(AccessDenied::Expired(node)),
         },
+        Caller::NotYetValid(_) => match audience {
+            Renewers => Ok(()),
+            Host | Users | Nodes | Managers | Newcomers => Err(AccessDenied::NotYetValid),
+        },
         Caller::Nobody => match audience {
             // The token in the call authenticates the host.
             Newcomers => Ok(()),
@@ -299,6 +309,7 @@ fn admit(audience: Audience, caller: Caller) -> Result<(), AccessDenied> {
         Caller::Invalid(InvalidCertificate::OtherAuthority) => Err(AccessDenied::OtherAuthority),
         Caller::Invalid(InvalidCertificate::LongExpired) => Err(AccessDenied::LongExpired),
         Caller::Invalid(InvalidCertificate::NotYetValid) => Err(AccessDenied::NotYetValid),
+        Caller::Invalid(InvalidCertificate::WrongClock) => Err(AccessDenied::WrongClock),
         Caller::Invalid(InvalidCertificate::UnknownKey) => Err(AccessDenied::UnknownKey),
     }
 }

@@ -24,7 +24,7 @@ use crate::{
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Maximum sleep before the clock is read again. The clock may have been changed in the meantime.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
+const SLEEP_MAX: Duration = Duration::from_secs(15);
 
 /// Reasons for a new grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ enum RenewalDue {
     /// This muster reads another log format than the cluster has recorded for the node. The other
     /// managers wait for the update.
     Upgraded,
-    /// More than half of the certificate's lifetime has passed.
+    /// More than half of the certificate's lifetime has passed, or its time has not begun.
     Aged,
     /// No grant is due for this time.
     In(Duration),
@@ -73,7 +73,7 @@ fn due(membership: &mut MembershipView, now: Timestamp) -> RenewalDue {
         .credentials
         .renew_at()
         .unwrap_or(Timestamp::EPOCH);
-    if renew_at <= now {
+    if renew_at <= now || membership.credentials.is_premature(now) {
         RenewalDue::Aged
     } else {
         RenewalDue::In(renew_at.since(now))
@@ -333,6 +333,13 @@ mod tests {
         for (error, is_removed) in cases {
             assert_eq!(says_removed(&error.into(), own), is_removed);
         }
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_is_due() {
+        let (mut membership, ..) = membership(Vec::new());
+        let before_issue = crate::clock::now().minus(Duration::from_hours(48));
+        assert_eq!(due(&mut membership, before_issue), RenewalDue::Aged);
     }
 
     /// The agent hands out a receiver whose value counts as unseen. If `due` left it unseen, the

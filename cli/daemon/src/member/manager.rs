@@ -87,7 +87,7 @@ pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper
     BoxCloneSyncService::new(routes.prepare())
 }
 
-/// Has the manager sign its own certificate if the present one has expired or belongs to another
+/// Has the manager sign its own certificate if the present one is outside of its time or belongs to another
 /// Raft id. Other nodes would otherwise not accept it as this manager.
 pub(super) async fn heal(
     environment: &MemberEnvironment,
@@ -96,13 +96,14 @@ pub(super) async fn heal(
     manager: &muster_manager::Handle,
 ) -> anyhow::Result<Record> {
     let identity = keeper.identity();
-    let why = match (
-        identity.expires_at > now(),
-        identity.raft_id == record.raft_id,
-    ) {
-        (true, true) => return Ok(record),
-        (false, _) => "had expired",
-        (true, false) => "was not issued for its present manager",
+    let why = if identity.expires_at <= now() {
+        "had expired"
+    } else if keeper.credentials().is_premature(now()) {
+        "was not valid yet"
+    } else if identity.raft_id != record.raft_id {
+        "was not issued for its present manager"
+    } else {
+        return Ok(record);
     };
     let public_key = NodeKey::from_pem(&record.identity.key)?.public_der();
     let changes = manager.replica().watch();

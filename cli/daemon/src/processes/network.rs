@@ -85,7 +85,10 @@ impl LinkAcceptor for StoredIdentity {
             }
             match keeper.presented(link.certificates(), WallClock.now()) {
                 PresentedCertificate::Certificate(peer) => Ok((peer.node_id, link)),
-                PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => {
+                PresentedCertificate::Nothing
+                | PresentedCertificate::Invalid(_)
+                | PresentedCertificate::NotYetValid(_)
+                | PresentedCertificate::LongExpired(_) => {
                     Err(io::Error::other("it has no valid certificate"))
                 }
             }

@@ -182,6 +182,9 @@ async fn serve(shared: Arc<PortState>, stream: TcpStream) {
     let Ok(from) = stream.peer_addr() else { return };
     let from = std::net::SocketAddr::new(from.ip().to_canonical(), from.port());
     if let Err(why) = secure::serve(&shared, stream, from).await {
+        if why.is_alert_about_dates() {
+            shared.options.roll.note_rejected_by(from.ip());
+        }
         shared.rejected(&format!("the connection from {} {why}", from.ip()));
     }
 }
@@ -225,9 +228,9 @@ async fn recheck(connections: Connections, keeper: IdentityKeeper) {
         let keeper = keeper.clone();
         let checked = tokio::task::spawn_blocking(move || {
             connections.recheck(|shown| {
-                !matches!(
+                matches!(
                     keeper.presented(Some(shown), WallClock.now()),
-                    PresentedCertificate::Invalid(_)
+                    PresentedCertificate::Certificate(_)
                 )
             });
         });
@@ -254,4 +257,21 @@ enum AcceptError {
     Roots,
     #[error("exceeds the connection limit of node {0}")]
     TooMany(NodeId),
+}
+
+impl AcceptError {
+    /// Returns whether the other host's clock is outside of the time of this node's certificate. TLS has one alert for
+    /// both directions.
+    fn is_alert_about_dates(&self) -> bool {
+        let Self::Handshake(error) = self else {
+            return false;
+        };
+        let tls_error = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        tls_error
+            == Some(&rustls::Error::AlertReceived(
+                rustls::AlertDescription::CertificateExpired,
+            ))
+    }
 }

@@ -7,12 +7,13 @@ use std::{
     convert::Infallible,
     fmt,
     marker::PhantomData,
+    net::IpAddr,
     sync::Arc,
     task::{Context, Poll},
 };
 
 use futures_util::future::BoxFuture;
-use muster_ca::PeerIdentity;
+use muster_ca::{PeerIdentity, PresentedCertificate};
 use muster_manager::api::authorization::{MemberList, NodeMembership};
 use muster_proto::{
     metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA, UNTOUCHED_METADATA},
@@ -22,6 +23,7 @@ use muster_raft::replica::Replica;
 use muster_types::{
     id::NodeId,
     node::{NodeOrders, Role},
+    time::Timestamp,
 };
 use tokio::sync::watch;
 use tonic::{Status, body::Body, metadata::MetadataValue, server::NamedService};
@@ -126,6 +128,14 @@ impl ManagerProxy {
         self.gateway.borrow().clone()
     }
 
+    /// Returns the list of members that this host's manager has.
+    fn roll(&self) -> Option<Arc<dyn MemberList>> {
+        match &*self.behind.borrow() {
+            ProxyTarget::Open { roll, .. } => Some(Arc::clone(roll)),
+            ProxyTarget::Elsewhere(_) | ProxyTarget::Between | ProxyTarget::Closed(..) => None,
+        }
+    }
+
     fn put(&self, behind: ProxyTarget) {
         self.gateway.send_replace(None);
         self.behind.send_replace(behind);
@@ -166,6 +176,23 @@ impl MemberList for ManagerProxy {
                             .key
                             .is_none_or(|key| !orders.manager_keys.contains(&key))
                 })
+    }
+
+    fn has_renewable_certificate(&self, identity: &PeerIdentity, now: Timestamp) -> bool {
+        self.roll()
+            .is_some_and(|roll| roll.has_renewable_certificate(identity, now))
+    }
+
+    fn note_rejected(&self, presented: PresentedCertificate) {
+        if let Some(roll) = self.roll() {
+            roll.note_rejected(presented);
+        }
+    }
+
+    fn note_rejected_by(&self, host: IpAddr) {
+        if let Some(roll) = self.roll() {
+            roll.note_rejected_by(host);
+        }
     }
 
     fn changed(&self) -> BoxFuture<'static, ()> {

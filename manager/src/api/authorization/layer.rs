@@ -77,7 +77,10 @@ where
                     .get()
                     .copied()
                     .unwrap_or(PresentedCertificate::Nothing);
-                if let PresentedCertificate::Certificate(identity) = presented {
+                if let PresentedCertificate::Certificate(identity)
+                | PresentedCertificate::NotYetValid(identity)
+                | PresentedCertificate::LongExpired(identity) = presented
+                {
                     request.extensions_mut().insert(identity);
                 }
                 Caller::of(presented, clock.now(), &**roll)

@@ -60,6 +60,7 @@ fn each_method_lists_its_allowed_callers() {
             Caller::Invalid(InvalidCertificate::OtherAuthority),
         ),
         ("expired", Caller::Expired(NODE)),
+        ("not yet valid", Caller::NotYetValid(NODE)),
         ("removed", Caller::Removed(NODE)),
         (
             "new worker",
@@ -375,6 +376,56 @@ impl MemberList for StubMemberList {
     fn changed(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
+}
+
+#[test]
+fn a_certificate_with_the_dates_of_a_wrong_clock_can_only_be_renewed() {
+    /// Has a certificate on record that is renewed until 5 s.
+    #[derive(Debug)]
+    struct CertifiedMember;
+
+    impl MemberList for CertifiedMember {
+        fn membership(&self, _node: NodeId) -> NodeMembership {
+            NodeMembership::Member(Role::Worker)
+        }
+
+        fn has_renewable_certificate(&self, _identity: &PeerIdentity, now: Timestamp) -> bool {
+            now.millis() < 5_000
+        }
+
+        fn changed(&self) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    let at = Timestamp::from_millis;
+    let identity = PeerIdentity {
+        cluster_id: ClusterId::from_bits(1),
+        node_id: NODE,
+        role: Role::Worker,
+        raft_id: None,
+        root: None,
+        key: None,
+        expires_at: at(1_000),
+    };
+    let early = PresentedCertificate::NotYetValid(identity);
+    let late = PresentedCertificate::LongExpired(identity);
+    assert_eq!(
+        Caller::of(early, at(0), &CertifiedMember),
+        Caller::NotYetValid(NODE)
+    );
+    assert_eq!(
+        Caller::of(early, at(0), &StubMemberList(NodeMembership::Removed)),
+        Caller::Removed(NODE)
+    );
+    assert_eq!(
+        Caller::of(late, at(4_000), &CertifiedMember),
+        Caller::Expired(NODE)
+    );
+    assert_eq!(
+        Caller::of(late, at(6_000), &CertifiedMember),
+        Caller::Invalid(InvalidCertificate::LongExpired)
+    );
 }
 
 #[test]

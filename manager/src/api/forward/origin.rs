@@ -60,6 +60,7 @@ pub(super) fn word(extensions: &Extensions) -> OriginTrust {
             Caller::Nobody
             | Caller::Invalid(_)
             | Caller::Expired(_)
+            | Caller::NotYetValid(_)
             | Caller::Removed(_)
             | Caller::Unlisted {
                 role: Role::Worker, ..

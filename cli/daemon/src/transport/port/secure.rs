@@ -100,7 +100,11 @@ pub(super) async fn serve(
                 life,
             )
         }
-        PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => {
+        PresentedCertificate::Nothing
+        | PresentedCertificate::Invalid(_)
+        | PresentedCertificate::NotYetValid(_)
+        | PresentedCertificate::LongExpired(_) => {
+            shared.options.roll.note_rejected(presented);
             (PeerPermit::Stranger(place), STRANGER_MAX)
         }
     };
@@ -223,7 +227,10 @@ async fn calls(
         PresentedCertificate::Certificate(PeerIdentity {
             role: Role::Worker, ..
         }) => CALLS_OF_WORKERS_MAX,
-        PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => CALLS_OF_STRANGERS_MAX,
+        PresentedCertificate::Nothing
+        | PresentedCertificate::Invalid(_)
+        | PresentedCertificate::NotYetValid(_)
+        | PresentedCertificate::LongExpired(_) => CALLS_OF_STRANGERS_MAX,
     };
     let served = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
