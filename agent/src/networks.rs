@@ -12,7 +12,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{Arc, Mutex},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use muster_network::{Client, DesiredView, LocalTask, Status, View};
@@ -28,7 +28,10 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
 pub(crate) use self::{cleanup::clean_up, support::NetworkSupport};
-use crate::routes::Extent;
+use crate::{
+    clock::{Clock, SystemClock},
+    routes::Extent,
+};
 
 /// Usual time until this host has a new network. Only longer waits are reported.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
@@ -385,12 +388,10 @@ async fn misplaced(assignment: &Assignment) -> String {
     }
 }
 
-/// Returns a number above those of earlier daemons, whose views the network process may still have.
+/// Returns a number above those of earlier daemons, whose views the network process may still have. The boot
+/// clock is never set back.
 fn first_number() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(1, |now| {
-        u64::try_from(now.as_millis()).unwrap_or(u64::MAX / 2)
-    })
+    u64::try_from(SystemClock.since_boot().as_millis()).unwrap_or(u64::MAX / 2)
 }
 
 /// Returns the reason why a network of the task cannot take its container yet. A state from before

@@ -28,6 +28,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::Stream;
 use muster_ca::ClusterKey;
+use muster_core::cluster::liveness::NodeRejection;
 use muster_proto::v1::{
     self, agent_message,
     dispatcher_server::{self, DispatcherServer},
@@ -99,7 +100,11 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             .map_err(|error| status::unproposed(&error))?;
         let node = self
             .replica
-            .read(|state| hello::check(&hello, &peer, state))?;
+            .read(|state| hello::check(&hello, &peer, state))
+            .inspect_err(|status| {
+                let rejection = NodeRejection::Session(status.message().to_owned());
+                self.leases.note_rejection(peer.node_id, rejection);
+            })?;
         let applicant = clones::Applicant {
             node,
             advertised: &hello.advertise_addr,

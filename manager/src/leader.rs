@@ -7,6 +7,7 @@
 
 mod agenda;
 mod backoff;
+mod clock;
 pub(crate) mod discovery;
 pub(crate) mod ids;
 pub(crate) mod image_volumes;
@@ -50,6 +51,7 @@ use crate::{
     leader::{
         agenda::Agenda,
         backoff::Backoff,
+        clock::ClockWatch,
         ids::RandomIds,
         planning::{ExecutionResult, PlanBasis, PlanJob},
     },
@@ -82,6 +84,7 @@ enum Event {
     Executed(DirtySet, Result<ExecutionResult, ProposeError>),
     Moved(Result<CommandOutcome, ProposeError>),
     Noted(Result<CommandOutcome, ProposeError>),
+    ClockSetBack(Result<CommandOutcome, ProposeError>),
     Stop,
 }
 
@@ -112,6 +115,11 @@ pub(crate) struct Service {
     balance_due: bool,
     /// The state may lack heartbeat times or memory estimates that this leader knows.
     notes_due: bool,
+    clock_watch: ClockWatch,
+    /// A comparison of the state's time with this host's clock is due.
+    clock_check_due: bool,
+    /// The last reading of `clock`.
+    clock_reading: Timestamp,
     /// The one proposal or barrier under way.
     work: Option<Work>,
 }
@@ -136,6 +144,9 @@ impl Service {
             balance_held: None,
             balance_due: false,
             notes_due: false,
+            clock_watch: ClockWatch::default(),
+            clock_check_due: false,
+            clock_reading: Timestamp::EPOCH,
             work: None,
         }
     }
@@ -149,6 +160,7 @@ impl Service {
         let mut balance_tick = interval(BALANCE_TICK);
         balance_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            self.follow_clock();
             self.begin_work();
             let due = self.agenda.sleep(self.clock.now(), WAKE_SLEEP_MAX);
             let event = tokio::select! {
@@ -177,12 +189,17 @@ impl Service {
                     self.check_nodes(&nodes);
                 }
                 Event::LeaseTick => self.leases.tick(self.clock.now()),
-                Event::BalanceTick => (self.balance_due, self.notes_due) = (true, true),
+                Event::BalanceTick => {
+                    self.balance_due = true;
+                    self.notes_due = true;
+                    self.clock_check_due = true;
+                }
                 Event::Due => self.agenda.take_due(self.clock.now()),
                 Event::Rested => self.backoff.rested(),
                 Event::CaughtUp(result) => self.caught_up(&result),
                 Event::Moved(result) => self.moved(&result),
                 Event::Noted(result) => self.noted(&result),
+                Event::ClockSetBack(result) => self.clock_set_back(&result),
                 Event::Planned(planned) => self.work = self.planned(planned.0, planned.1),
                 Event::Executed(dirty, result) => self.executed(dirty, result),
                 Event::Stop => break,
@@ -215,8 +232,49 @@ impl Service {
         self.agenda = Agenda::default();
         self.outage = OutageWatch::default();
         self.backoff = Backoff::default();
+        self.clock_watch = ClockWatch::default();
         self.work = None;
         self.nodes_changed = self.clock.now();
+    }
+
+    /// Plans everything again if the clock has gone back, because the wake-up times are then far ahead.
+    fn follow_clock(&mut self) {
+        let now = self.clock.now();
+        let earlier = std::mem::replace(&mut self.clock_reading, now);
+        if now < earlier && self.phase != Phase::Following {
+            self.leases.tick(now);
+            self.nodes_changed = now;
+            self.outage = OutageWatch::default();
+            self.agenda.add(DirtySet::Everything);
+        }
+    }
+
+    /// Sets the state's time back after a clock that was ahead. No plan is under way meanwhile, so none brings the
+    /// wrong time back.
+    fn check_clock(&mut self) -> Option<Work> {
+        if !std::mem::take(&mut self.clock_check_due) || self.replica.is_disk_full() {
+            return None;
+        }
+        let to = self.leases.wall_time();
+        let liveness = self.leases.liveness();
+        let (from, is_ahead) = self
+            .replica
+            .read(|state| (state.stamped(), clock::is_state_ahead(state, &liveness, to)));
+        if !self.clock_watch.is_due(is_ahead) {
+            return None;
+        }
+        tracing::warn!(%from, %to, "a leader's clock was ahead; setting the cluster's time back");
+        let replica = self.replica.clone();
+        Some(Box::pin(async move {
+            Event::ClockSetBack(replica.propose(Command::SetClockBack { to }).await)
+        }))
+    }
+
+    fn clock_set_back(&mut self, result: &Result<CommandOutcome, ProposeError>) {
+        if let Err(why) = result {
+            tracing::warn!(error = %why, "the cluster's time could not be set back; trying again");
+            self.backoff.failed();
+        }
     }
 
     fn check_changed(&mut self, changed: ChangeScope) {
@@ -326,7 +384,8 @@ impl Service {
                 ))
             }
             Phase::Leading(term) => self
-                .plan(term)
+                .check_clock()
+                .or_else(|| self.plan(term))
                 .or_else(|| self.note())
                 .or_else(|| self.balance()),
         };

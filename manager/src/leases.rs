@@ -13,7 +13,11 @@ use std::{
 };
 
 use muster_core::{
-    cluster::{lease_timing, lease_timing::LeaseTiming, liveness::Liveness},
+    cluster::{
+        lease_timing,
+        lease_timing::LeaseTiming,
+        liveness::{Liveness, NodeRejection},
+    },
     state::State,
 };
 use muster_raft::platform::{Slowdown, clock::Clock};
@@ -103,6 +107,23 @@ impl Leases {
     /// Records what a node has reported about its standbys, in response to a request that was sent at `at`.
     pub fn note_standby(&self, node: NodeId, report: StandbyReport, at: Timestamp) {
         self.ledger().note_standby(node, report, at);
+    }
+
+    /// Records what the node's clock showed in a heartbeat that has just arrived.
+    pub(crate) fn note_time(&self, node: NodeId, node_time: Timestamp) {
+        let leader_time = self.wall_time();
+        self.ledger().note_time(node, node_time, leader_time);
+    }
+
+    /// Records why the node gets no session. Has no effect on a manager that does not lead.
+    pub(crate) fn note_rejection(&self, node: NodeId, rejection: NodeRejection) {
+        let now = self.elapsed();
+        self.ledger().note_rejection(now, node, rejection);
+    }
+
+    /// Returns the time on this host's clock, with which the clocks of the nodes are compared.
+    pub(crate) fn wall_time(&self) -> Timestamp {
+        self.0.clock.now()
     }
 
     /// Returns how long after the expiry of its lease a node is still not down.

@@ -45,8 +45,20 @@ impl LogPosition {
                 true
             }
             // Lines from stdout and stderr of a container may arrive out of order.
-            (Ordering::Less, None) => true,
+            (Ordering::Less, None) => {
+                if written_at(timestamp).is_some_and(|time| self.is_ahead_of(time)) {
+                    timestamp.clone_into(&mut self.timestamp);
+                    self.lines = 1;
+                }
+                true
+            }
         }
+    }
+
+    /// Returns whether the position has the time of a clock that was ahead. No new line would come after it.
+    #[must_use]
+    pub fn is_ahead_of(&self, now: Timestamp) -> bool {
+        written_at(&self.timestamp).is_some_and(|time| time.is_ahead_of(now))
     }
 
     /// Returns whether a line was read, and none of this time or later.
@@ -92,6 +104,14 @@ pub fn written_at(timestamp: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_position_follows_a_clock_that_was_set_back() {
+        let mut position = LogPosition::default();
+        assert!(position.advance("2027-03-20T00:00:00.000000000Z"));
+        assert!(position.advance("2027-01-09T00:00:00.000000000Z"));
+        assert_eq!(position.resume(), written_at("2027-01-09T00:00:00Z"));
+    }
 
     fn line(task: &str, nanos: u32) -> v1::LogLine {
         v1::LogLine {

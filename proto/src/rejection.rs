@@ -10,6 +10,7 @@ const TASKS_STOPPING: &str = "tasks-stopping";
 const STACK_DEPLOYING: &str = "stack-deploying";
 const BACKUP_RUNNING: &str = "backup-running";
 const VOLUMES_AT_RISK: &str = "volumes-at-risk";
+const CERTIFICATE_DATES: &str = "certificate-dates";
 const NODE_REMOVED: &str = "node-removed ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub enum RejectionReason {
     BackupRunning,
     /// The node may have the only data of volumes. The message names them, and what forcing its removal costs.
     VolumesAtRisk,
+    /// The responder's clock is outside of the time of the caller's certificate.
+    CertificateDates,
 }
 
 impl RejectionReason {
@@ -38,6 +41,7 @@ impl RejectionReason {
             RejectionReason::StackDeploying => STACK_DEPLOYING.to_owned(),
             RejectionReason::BackupRunning => BACKUP_RUNNING.to_owned(),
             RejectionReason::VolumesAtRisk => VOLUMES_AT_RISK.to_owned(),
+            RejectionReason::CertificateDates => CERTIFICATE_DATES.to_owned(),
         };
         // Every value is plain ASCII.
         if let Ok(value) = MetadataValue::try_from(value) {
@@ -58,6 +62,7 @@ impl RejectionReason {
                 STACK_DEPLOYING => Some(RejectionReason::StackDeploying),
                 BACKUP_RUNNING => Some(RejectionReason::BackupRunning),
                 VOLUMES_AT_RISK => Some(RejectionReason::VolumesAtRisk),
+                CERTIFICATE_DATES => Some(RejectionReason::CertificateDates),
                 _ => None,
             },
         }
@@ -76,6 +81,7 @@ mod tests {
             RejectionReason::TasksStopping,
             RejectionReason::BackupRunning,
             RejectionReason::VolumesAtRisk,
+            RejectionReason::CertificateDates,
         ] {
             let mut rejection = Status::failed_precondition("for people");
             assert_eq!(RejectionReason::of(&rejection), None);

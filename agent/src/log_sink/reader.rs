@@ -12,6 +12,7 @@ use super::{
     SinkContext,
     record::{OutputStream, SinkRecord},
 };
+use crate::clock::{Clock, SystemClock};
 use crate::executor::{
     ContainerId, ContainerState, Executor, ExecutorError, LogItem, LogOptions, LogRecord, Result,
 };
@@ -123,8 +124,16 @@ impl TaskLogReader {
 
     async fn read(&mut self, since: Timestamp, follow: bool) -> Result<()> {
         self.check_position().await;
+        let now = SystemClock.now();
+        // The engine would hold back all lines until that time comes.
+        let first_time = if self.progress.position.is_ahead_of(now) {
+            self.progress.position = LogPosition::default();
+            now
+        } else {
+            since.min(now)
+        };
         let start = self.progress.position.clone();
-        let from = self.progress.position.resume().unwrap_or(since);
+        let from = self.progress.position.resume().unwrap_or(first_time);
         let items = self.executor.logs(
             &self.container,
             LogOptions {

@@ -226,6 +226,7 @@ async fn start(
         leadership,
         failure: failure.clone(),
         in_flight,
+        set_back_to: Arc::default(),
     };
     let following = group::Service {
         members: members.clone(),

@@ -219,6 +219,12 @@ impl AccessDenied {
         if let Self::Removed(node) = self {
             RejectionReason::NodeRemoved(*node).mark(&mut status);
         }
+        if matches!(
+            self,
+            Self::NotYetValid | Self::WrongClock | Self::Expired(_)
+        ) {
+            RejectionReason::CertificateDates.mark(&mut status);
+        }
         status
     }
 }

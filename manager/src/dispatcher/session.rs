@@ -42,6 +42,7 @@ use muster_types::{
     id::NodeId,
     node::{NodeDescription, NodeOrders, NodeState},
     route::table::RouteTable,
+    time::Timestamp,
 };
 use tokio::{
     sync::{OwnedMutexGuard, mpsc, watch},
@@ -386,6 +387,10 @@ impl Session {
                 Err(Status::invalid_argument("a session has one Hello"))
             }
             Some(agent_message::Message::Heartbeat(heartbeat)) => {
+                if let Some(sent_at) = heartbeat.sent_at {
+                    self.leases
+                        .note_time(self.node, Timestamp::from_millis(sent_at));
+                }
                 self.leases
                     .set_shutting_down(self.node, heartbeat.is_shutting_down);
                 self.leases.renew(self.node, self.timing.lease);

@@ -42,19 +42,23 @@ impl Handle {
         {
             return report.clone();
         }
-        let (managers, peers, foreign) = self.members.silent().await;
+        let voters = self.members.silent().await;
         let silent = self.replica.read(|state| {
             let names = NodeNames::new(state);
-            let shown = peers.iter().map(|peer| match state.node(peer.node_id) {
-                Some(node) => format!("{} at {}", names.of(node), peer.address),
-                None => peer.address.clone(),
-            });
+            let shown = voters
+                .peers
+                .iter()
+                .map(|peer| match state.node(peer.node_id) {
+                    Some(node) => format!("{} at {}", names.of(node), peer.address),
+                    None => peer.address.clone(),
+                });
             shown.collect()
         });
         let report = LeaderlessReport {
-            managers,
+            managers: voters.voter_count,
             silent,
-            foreign: foreign.into_iter().min(),
+            foreign: voters.foreign.into_iter().min(),
+            out_of_date: voters.out_of_date.into_iter().min(),
         };
         *last = Some((Instant::now(), report.clone()));
         report

@@ -15,7 +15,7 @@
 //!   time and no more. The wall clock has no other use here.
 //! - The time at which a node went down is a time of the state's clock, on which plans are made.
 //!   That clock jumps too, and the recorded times then move with it. Spans that are counted from
-//!   them thus contain only time that was lived through.
+//!   them thus contain only time that was lived through. The same holds when it is set back.
 //! - A new leader grants every node one fresh lease. The node is Unknown until the lease expires or
 //!   a heartbeat arrives.
 
@@ -27,7 +27,7 @@ use std::{
 
 use muster_core::cluster::{
     lease_timing::LeaseTiming,
-    liveness::{LEAP_MIN, Liveness},
+    liveness::{LEAP_MIN, Liveness, NodeRejection},
 };
 use muster_types::{
     id::NodeId, node::NodeState, observation::NodeObservation, standby::StandbyReport,
@@ -43,6 +43,11 @@ const GAP_IN_A_LEASE: u32 = 3;
 /// Minimum length of a gap. A tick that is less late is ordinary scheduling, even if the lease is
 /// short.
 const GAP_MIN: Duration = TICK.saturating_mul(3);
+
+/// Two tasks read the state's clock, and their ticks may overtake each other. The clock itself goes back much further.
+const STEP_BACK_MIN: Duration = Duration::from_secs(60);
+/// Time for which the rejection of a node is remembered. A daemon that runs calls again sooner.
+const REJECTION_KEPT: Duration = Duration::from_secs(75);
 
 /// One moment on each of the leader's clocks.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +84,8 @@ struct LeaderState {
     known: BTreeSet<NodeId>,
     /// Time of each node's last heartbeat.
     seen: BTreeMap<NodeId, Duration>,
+    /// Time of the last rejection of each node that has had no heartbeat since.
+    rejected: BTreeMap<NodeId, Duration>,
 }
 
 impl Ledger {
@@ -107,6 +114,7 @@ impl Ledger {
             expiries,
             known,
             seen: BTreeMap::new(),
+            rejected: BTreeMap::new(),
         });
     }
 
@@ -157,6 +165,8 @@ impl Ledger {
             .expiries
             .insert(node, now + granted.max(leading.timing.lease));
         leading.seen.insert(node, now);
+        leading.rejected.remove(&node);
+        self.liveness.clocks.clear_rejection(node);
         let changed = self.liveness.of(node) != NodeState::Ready;
         if changed {
             self.liveness.ready(node, leading.ticked.state);
@@ -181,6 +191,21 @@ impl Ledger {
             return false;
         };
         let before = std::mem::replace(&mut leading.ticked, now);
+        let step = before.state.since(now.state);
+        if step >= STEP_BACK_MIN {
+            self.liveness.set_back(step, now.state);
+            let led_for = now.elapsed.saturating_sub(leading.begun.elapsed);
+            leading.begun.state = now.state.minus(led_for);
+            leading.begun.wall = now.wall.minus(led_for);
+            leading.ahead = Duration::ZERO;
+        }
+        leading.rejected.retain(|node, rejected_at| {
+            let is_recent = now.elapsed < *rejected_at + REJECTION_KEPT;
+            if !is_recent {
+                self.liveness.clocks.clear_rejection(*node);
+            }
+            is_recent
+        });
         let gap = now
             .elapsed
             .saturating_sub(before.elapsed)
@@ -251,8 +276,27 @@ impl Ledger {
 
     pub(super) fn note_standby(&mut self, node: NodeId, report: StandbyReport, at: Timestamp) {
         let leading = self.leading.as_ref();
-        if leading.is_some_and(|leading| leading.known.contains(&node)) {
+        // The clock may have been set back since the request.
+        if leading.is_some_and(|leading| {
+            leading.known.contains(&node) && !at.is_ahead_of(leading.ticked.state)
+        }) {
             self.liveness.note_standby(node, report, at);
+        }
+    }
+
+    pub(super) fn note_time(&mut self, node: NodeId, node_time: Timestamp, leader_time: Timestamp) {
+        let leading = self.leading.as_ref();
+        if leading.is_some_and(|leading| leading.known.contains(&node)) {
+            self.liveness.clocks.note_time(node, node_time, leader_time);
+        }
+    }
+
+    pub(super) fn note_rejection(&mut self, now: Duration, node: NodeId, rejection: NodeRejection) {
+        if let Some(leading) = &mut self.leading
+            && leading.known.contains(&node)
+        {
+            leading.rejected.insert(node, now);
+            self.liveness.clocks.note_rejection(node, rejection);
         }
     }
 
@@ -312,6 +356,40 @@ mod tests {
         for millis in (from + 200..=to).step_by(200) {
             ledger.tick(at(millis));
         }
+    }
+
+    #[test]
+    fn a_node_has_been_down_as_long_as_before_when_the_clock_is_set_back() {
+        let ahead = |millis| ClockReading {
+            state: at(millis).state + Duration::from_hours(70 * 24),
+            ..at(millis)
+        };
+        let mut ledger = Ledger::default();
+        ledger.begin(ahead(0), TIMING, TIMING.lease, [A].into_iter());
+        for millis in (200..=5_000).step_by(200) {
+            ledger.tick(ahead(millis));
+        }
+        ledger.tick(at(5_000));
+        assert_eq!(ledger.liveness().down_since(A), Some(at(3_000).state));
+        run(&mut ledger, 5_000, 6_000);
+        assert_eq!(ledger.liveness().down_since(A), Some(at(3_000).state));
+    }
+
+    #[test]
+    fn a_rejection_ends_with_a_heartbeat_or_when_the_node_stops_calling() {
+        let mut ledger = begun(&[A, B]);
+        for node in [A, B] {
+            ledger.note_rejection(ms(0), node, NodeRejection::NotYetValid);
+        }
+        ledger.renew(ms(0), A, TIMING.lease);
+        run(&mut ledger, 0, 10_000);
+        assert_eq!(ledger.liveness().clocks.rejection(A), None);
+        assert_eq!(
+            ledger.liveness().clocks.rejection(B),
+            Some(&NodeRejection::NotYetValid)
+        );
+        run(&mut ledger, 10_000, 80_000);
+        assert_eq!(ledger.liveness().clocks.rejection(B), None);
     }
 
     #[test]

@@ -13,6 +13,8 @@ pub struct LeaderlessReport {
     pub(crate) silent: Vec<String>,
     /// The address of one of them that shows a certificate of an unknown CA.
     pub(crate) foreign: Option<String>,
+    /// The address of one whose certificate is outside of its time, by this host's clock.
+    pub(crate) out_of_date: Option<String>,
 }
 
 /// The last check, and its time.
@@ -36,6 +38,7 @@ impl fmt::Display for LeaderlessReport {
             managers,
             silent,
             foreign,
+            out_of_date,
         } = self;
         if *managers == 0 {
             return write!(
@@ -52,6 +55,13 @@ impl fmt::Display for LeaderlessReport {
             return write!(
                 out,
                 "; most of them respond, so repeat the command in a moment"
+            );
+        }
+        if let Some(address) = out_of_date {
+            return write!(
+                out,
+                ": the manager at {address} runs, but its clock or this host's is wrong, so its certificate seems \
+                 invalid; compare `date` on both hosts and correct the wrong one"
             );
         }
         if let Some(address) = foreign {
@@ -86,6 +96,7 @@ mod tests {
         LeaderlessReport {
             managers,
             foreign: None,
+            out_of_date: None,
             silent: silent.iter().map(|name| (*name).to_owned()).collect(),
         }
         .to_string()
@@ -110,6 +121,21 @@ mod tests {
         assert!(
             new.contains("has not reached the others") && !new.contains("recover"),
             "{new}"
+        );
+    }
+
+    #[test]
+    fn a_wrong_clock_is_no_reason_to_recover() {
+        let report = LeaderlessReport {
+            managers: 3,
+            silent: vec!["host2".to_owned(), "host3".to_owned()],
+            foreign: None,
+            out_of_date: Some("10.0.0.2:7377".to_owned()),
+        };
+        let message = report.to_string();
+        assert!(
+            message.contains("clock") && !message.contains("recover"),
+            "{message}"
         );
     }
 

@@ -9,8 +9,6 @@ use tokio::process::Command;
 
 use super::finding;
 
-/// The start of 2025, which is before the first release. Hosts without a battery boot with earlier dates.
-const EARLIEST_MILLIS: u64 = 1_735_689_600_000;
 pub(super) const REMEDY: &str = "run `timedatectl set-ntp true`";
 
 pub(super) async fn check() -> Vec<Finding> {
@@ -37,7 +35,7 @@ async fn is_synchronized() -> Option<bool> {
 
 fn judge(now: Timestamp, is_synchronized: Option<bool>) -> Finding {
     let (severity, message) = match is_synchronized {
-        _ if now.millis() < EARLIEST_MILLIS => (
+        _ if now < Timestamp::EARLIEST_PLAUSIBLE => (
             Severity::Problem,
             format!("the clock shows {now}, so certificates are not valid yet; {REMEDY}"),
         ),
@@ -56,6 +54,8 @@ fn judge(now: Timestamp, is_synchronized: Option<bool>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const EARLIEST_MILLIS: u64 = Timestamp::EARLIEST_PLAUSIBLE.millis();
 
     #[test]
     fn a_date_before_the_release_is_a_problem_and_a_free_running_clock_a_warning() {

@@ -9,6 +9,7 @@ use futures_util::{
 };
 use muster_ca::{DialError, ExpectedPeer, IdentityKeeper};
 use muster_network::plumbing;
+use muster_proto::rejection::RejectionReason;
 use muster_proto::v1::{self, Finding, HostCheck, Severity, node_doctor_client::NodeDoctorClient};
 use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::{node::PORT_DEFAULT, parse, show};
@@ -50,6 +51,8 @@ enum Outcome {
     Stalled,
     /// The handshake or the request failed, with a sentence that has the remedy.
     Rejected(String),
+    /// The clock of one host is outside of the time of the other's certificate.
+    OutOfDate,
     /// The connection opened. The host is not a node of this cluster, or its version has no probes.
     Connected,
     Probed {
@@ -245,7 +248,11 @@ impl<'a> Prober<'a> {
 fn failed(status: &Status) -> Outcome {
     match DialError::behind(status) {
         Some(DialError::Unreachable { source, .. }) => Outcome::Unreachable(source.to_string()),
+        Some(error) if error.is_about_dates() => Outcome::OutOfDate,
         Some(error) => Outcome::Rejected(error.to_string()),
+        None if RejectionReason::of(status) == Some(RejectionReason::CertificateDates) => {
+            Outcome::OutOfDate
+        }
         None if status.code() == Code::Unimplemented => Outcome::Connected,
         None => Outcome::Rejected(crate::transport::managers::said(status)),
     }
@@ -284,6 +291,14 @@ fn judge(contacts: &[Contact], own: &str) -> Vec<Finding> {
                 ),
             ),
             Outcome::Rejected(why) => problem(HostCheck::Nodes, format!("{name}: {why}")),
+            Outcome::OutOfDate => problem(
+                HostCheck::Clock,
+                format!(
+                    "this host and {name} disagree about the dates of a certificate; compare `date` on both hosts, \
+                     and {} where it is wrong",
+                    clock::REMEDY
+                ),
+            ),
             Outcome::Connected => outward += 1,
             Outcome::Probed {
                 called_back,
@@ -388,6 +403,17 @@ mod tests {
             Clock Ok: within 2 s of the other nodes
         "]]
         .assert_eq(&judged(vec![probed(true, 1, true), older]));
+    }
+
+    #[test]
+    fn a_certificate_that_is_rejected_for_its_dates_is_a_problem_of_the_clock() {
+        let mut rejection = Status::unauthenticated("");
+        RejectionReason::CertificateDates.mark(&mut rejection);
+        let findings = judged(vec![probed(true, 0, true), failed(&rejection)]);
+        assert!(
+            findings.contains("Clock Problem") && !findings.contains("Clock Ok"),
+            "{findings}"
+        );
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Liveness of the nodes, and what they have measured. The leader keeps both in memory, and hands them to
 //! the planner as a value.
 
+mod clocks;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -15,6 +17,7 @@ use muster_types::{
     time::Timestamp,
 };
 
+pub use self::clocks::{NodeClocks, NodeRejection};
 use crate::state::State;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +33,7 @@ pub struct Liveness {
     memory_peaks: Arc<BTreeMap<ServiceId, u64>>,
     /// The latest report of each node that has a part in a standby, and when it was requested.
     standby_reports: BTreeMap<NodeId, (Arc<StandbyReport>, Timestamp)>,
+    pub clocks: NodeClocks,
 }
 
 /// Minimum size of a clock jump. Smaller differences are drift between two clocks. They add up
@@ -110,6 +114,7 @@ impl Liveness {
         self.absences.remove(&node);
         self.shutting_down.remove(&node);
         self.standby_reports.remove(&node);
+        self.clocks.forget(node);
         self.observe(node, &Arc::default());
         Arc::make_mut(&mut self.observations).remove(&node);
     }
@@ -191,6 +196,17 @@ impl Liveness {
         for known in self.nodes.values_mut() {
             let (LeaseState::Ready { since } | LeaseState::Down { since, .. }) = known;
             *since = *since + gap;
+        }
+    }
+
+    /// Records that the clock was set back by `step` to `now`. The reports of standbys are dropped, because their copies
+    /// would seem younger than they are.
+    pub fn set_back(&mut self, step: Duration, now: Timestamp) {
+        self.lived_since = now;
+        self.standby_reports.clear();
+        for known in self.nodes.values_mut() {
+            let (LeaseState::Ready { since } | LeaseState::Down { since, .. }) = known;
+            *since = since.minus(step);
         }
     }
 

@@ -188,6 +188,7 @@ impl Grpc {
             Err(
                 TransportError::Unreachable(_)
                 | TransportError::OtherAuthority(_)
+                | TransportError::OutOfDate(_)
                 | TransportError::Broken(_),
             ) => false,
         };
@@ -283,6 +284,12 @@ fn rejected(status: &Status) -> TransportError {
             ) =>
         {
             TransportError::OtherAuthority(cause)
+        }
+        (_, Some(cause))
+            if muster_ca::DialError::behind(status)
+                .is_some_and(muster_ca::DialError::is_about_dates) =>
+        {
+            TransportError::OutOfDate(cause)
         }
         (Code::Unavailable, Some(cause)) => TransportError::Unreachable(cause),
         (_, Some(cause)) => TransportError::Broken(cause),

@@ -116,6 +116,17 @@ pub enum MembersError {
     Rejected(String),
 }
 
+#[derive(Debug)]
+pub struct SilentVoters {
+    /// The number of all voters, with this manager.
+    pub voter_count: usize,
+    pub peers: Vec<Peer>,
+    /// The addresses among them that show a certificate of an unknown CA.
+    pub foreign: Vec<String>,
+    /// Those whose certificate has expired or is not valid yet by this host's clock.
+    pub out_of_date: Vec<String>,
+}
+
 impl Members {
     pub(crate) fn new(raft: Raft, network: Network, election: ElectionTimeout) -> Self {
         let factor = election
@@ -331,9 +342,9 @@ impl Members {
         false
     }
 
-    /// Returns the number of voters, and the other voters that do not respond to this manager.
-    /// The third value has the addresses among them that show a certificate of an unknown CA.
-    pub async fn silent(&self) -> (usize, Vec<Peer>, Vec<String>) {
+    /// Returns the other voters that do not respond to this manager.
+    pub async fn silent(&self) -> SilentVoters {
+        let mut out_of_date = Vec::new();
         let mut foreign = Vec::new();
         let group = self.now();
         let others = group.voters.iter().filter(|id| **id != self.me());
@@ -349,6 +360,7 @@ impl Members {
                         silent.remove(&target.raft_id);
                     }
                     Err(TransportError::OtherAuthority(_)) => foreign.push(target.peer.address),
+                    Err(TransportError::OutOfDate(_)) => out_of_date.push(target.peer.address),
                     Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => {}
                 }
             }
@@ -356,7 +368,12 @@ impl Members {
         // Managers that have not responded in time stay in the list.
         let limit = self.network.contact.slowdown().stretch(SILENT_AFTER);
         let _ = timeout(limit, collecting).await;
-        (group.voters.len(), silent.into_values().collect(), foreign)
+        SilentVoters {
+            voter_count: group.voters.len(),
+            peers: silent.into_values().collect(),
+            foreign,
+            out_of_date,
+        }
     }
 
     /// Sends a pre-vote to each other voter: does it miss the leader, too?

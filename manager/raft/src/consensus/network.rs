@@ -247,6 +247,7 @@ impl Network {
             | Err(
                 TransportError::Unreachable(_)
                 | TransportError::OtherAuthority(_)
+                | TransportError::OutOfDate(_)
                 | TransportError::Broken(_)
                 | TransportError::Rejected(_),
             ) => {}
@@ -405,6 +406,7 @@ fn rpc_error(why: &TransportError) -> RpcError {
     match why {
         TransportError::Unreachable(_)
         | TransportError::OtherAuthority(_)
+        | TransportError::OutOfDate(_)
         | TransportError::Rejected(_)
         | TransportError::DiskFull => unreachable(why).into(),
         TransportError::Broken(_) => NetworkError::new(why).into(),

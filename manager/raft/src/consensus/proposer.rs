@@ -4,15 +4,19 @@
 //! costs every manager a write and a message, whatever its size.
 //!
 //! The task also sets the timestamps. All commands of a batch have the same one, and a later batch
-//! never has an earlier one.
+//! never has an earlier one, unless [`Command::SetClockBack`] comes in between.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use muster_core::{
     command::{Command, CommandEntry},
     state::CommandOutcome,
 };
-use muster_types::id::RequestId;
+use muster_types::{id::RequestId, lock::MutexExt, time::Timestamp};
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
@@ -66,6 +70,9 @@ pub(crate) struct Proposer {
     pub(crate) failure: Failure,
     /// [`IN_FLIGHT_MAX`] permits. Taking all of them holds back every proposal.
     pub(crate) in_flight: Arc<Semaphore>,
+    /// The time of a [`Command::SetClockBack`] that is under way. `clock` still has the wrong time, which an entry
+    /// behind that command would bring back.
+    pub(crate) set_back_to: Arc<Mutex<Option<Timestamp>>>,
 }
 
 /// Returns the encoded size of a command, or rejects a command that is too large.
@@ -143,7 +150,15 @@ impl Proposer {
             .map(|proposal| proposal.deadline)
             .max()
             .unwrap_or_else(Instant::now);
-        let at = self.clock.now();
+        let own_target = proposals
+            .iter()
+            .find_map(|proposal| target_of(&proposal.command));
+        let set_back_to = Arc::clone(&self.set_back_to);
+        if own_target.is_some() {
+            *set_back_to.locked() = own_target;
+        }
+        let target = *set_back_to.locked();
+        let at = target.unwrap_or_else(|| self.clock.now());
         let mut entries = Vec::new();
         let mut responses = ResponseSenders::new();
         for Proposal {
@@ -173,8 +188,20 @@ impl Proposer {
                 () = sleep_until(deadline) => Err(ProposeError::Unconfirmed),
                 () = async { stop.cancelled().await; sleep(STOP_GRACE).await } => Err(ProposeError::Unconfirmed),
             };
+            if own_target.is_some() {
+                *set_back_to.locked() = None;
+            }
             respond(responses, written);
         }
+    }
+}
+
+/// Returns the time to which the command sets the state's time back.
+fn target_of(command: &Command) -> Option<Timestamp> {
+    if let Command::SetClockBack { to } = command {
+        Some(*to)
+    } else {
+        None
     }
 }
 

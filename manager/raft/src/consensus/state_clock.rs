@@ -11,22 +11,56 @@ use tokio::time::Instant;
 use crate::{consensus::shared::SharedState, platform::clock::Clock};
 
 /// Clock for the timestamps of entries and for planning. It is never behind the newest timestamp in
-/// the state, which may come from a leader whose clock was ahead, and it never goes backwards.
-/// While the wall clock is behind, time continues from the last reading until the wall clock has
-/// caught up.
+/// the state, which may come from a leader whose clock was ahead. While the wall clock is behind,
+/// time continues from the last reading.
+///
+/// It goes backwards in two cases: with the state's time, and after a wall clock that was far ahead
+/// and has left no timestamp in the state.
 #[derive(Debug)]
 pub(crate) struct StateClock {
     wall: Arc<dyn Clock>,
     shared: Arc<SharedState>,
-    last: Mutex<(Timestamp, Instant)>,
+    readings: Mutex<Readings>,
+}
+
+#[derive(Debug)]
+struct Readings {
+    /// The state's time, from when it was first seen.
+    stamped: RunningTime,
+    /// The last result.
+    last: RunningTime,
+}
+
+/// A time that continues on the monotonic clock.
+#[derive(Clone, Copy, Debug)]
+struct RunningTime {
+    start: Timestamp,
+    started: Instant,
+}
+
+impl RunningTime {
+    fn new(start: Timestamp) -> Self {
+        Self {
+            start,
+            started: Instant::now(),
+        }
+    }
+
+    fn now(self) -> Timestamp {
+        self.start + self.started.elapsed()
+    }
 }
 
 impl StateClock {
     pub(crate) fn new(wall: Arc<dyn Clock>, shared: Arc<SharedState>) -> Self {
+        let epoch = RunningTime::new(Timestamp::EPOCH);
         Self {
             wall,
             shared,
-            last: Mutex::new((Timestamp::EPOCH, Instant::now())),
+            readings: Mutex::new(Readings {
+                stamped: epoch,
+                last: epoch,
+            }),
         }
     }
 }
@@ -34,10 +68,21 @@ impl StateClock {
 impl Clock for StateClock {
     /// Must not be called while the state's lock is held, because it takes that lock.
     fn now(&self) -> Timestamp {
+        // The state is read under this lock, or a slower caller's older time would look like a step back.
+        let mut readings = self.readings.locked();
         let stamped = self.shared.state.read_locked().stamped();
-        let mut last = self.last.locked();
-        let now = self.wall.now().max(stamped).max(last.0 + last.1.elapsed());
-        *last = (now, Instant::now());
+        let was_set_back = stamped < readings.stamped.start;
+        if stamped != readings.stamped.start {
+            readings.stamped = RunningTime::new(stamped);
+        }
+        let earliest = self.wall.now().max(readings.stamped.now());
+        let continued = readings.last.now();
+        let now = if was_set_back || continued.is_ahead_of(earliest) {
+            earliest
+        } else {
+            earliest.max(continued)
+        };
+        readings.last = RunningTime::new(now);
         now
     }
 }
@@ -84,5 +129,22 @@ mod tests {
             Timestamp::from_millis(9_000),
             "and follows once the wall clock is ahead again"
         );
+    }
+
+    /// A follower reads this clock too. It must not stamp the wrong time once it leads.
+    #[tokio::test(start_paused = true)]
+    async fn a_wrong_time_that_no_entry_has_is_forgotten() {
+        let right = Timestamp::from_millis(5_000);
+        let wrong = right + Duration::from_hours(70 * 24);
+        let wall = Arc::new(ManualClock(Mutex::new(wrong)));
+        let shared = SharedState {
+            state: RwLock::new(State::default()),
+            applied: watch::Sender::new(0),
+            changes: Publisher::default(),
+        };
+        let clock = StateClock::new(wall.clone(), Arc::new(shared));
+        assert_eq!(clock.now(), wrong);
+        *wall.0.lock().unwrap() = right;
+        assert_eq!(clock.now(), right);
     }
 }

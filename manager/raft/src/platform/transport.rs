@@ -58,6 +58,9 @@ pub enum TransportError {
     /// The same, because no root that this manager trusts has signed the certificate of the other end.
     #[error("{0}")]
     OtherAuthority(String),
+    /// The same, because this host's clock is outside of the time of that certificate.
+    #[error("{0}")]
+    OutOfDate(String),
     /// The connection broke while the message was in transit. The message may have arrived.
     #[error("{0}")]
     Broken(String),

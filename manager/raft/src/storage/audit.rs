@@ -136,7 +136,7 @@ fn serve(dir: &Path, mut queue: mpsc::Receiver<WriterRequest>) {
 struct FileSeries {
     /// Newest first.
     paths: Vec<PathBuf>,
-    /// The newest record from the Raft log. Times never go back there, but indexes do after a restore.
+    /// The newest record from the Raft log. Indexes go back there after a restore, and times after a wrong clock.
     newest: (Timestamp, u64),
     unwritten: Vec<u8>,
 }
@@ -166,7 +166,8 @@ impl FileSeries {
     }
 
     fn push(&mut self, record: &AuditRecord) {
-        let is_new = record.index == 0 || (record.at, record.index) > self.newest;
+        let (newest_at, newest_index) = self.newest;
+        let is_new = record.index == 0 || record.index > newest_index || record.at > newest_at;
         if is_new
             && (self.unwritten.len() as u64) < FILE_BYTES_MAX
             && serde_json::to_writer(&mut self.unwritten, record).is_ok()
@@ -266,6 +267,23 @@ mod tests {
             index,
             call: AuditedCall::new(RequestId::from_bits(index.into()), "ci", "exec"),
         }
+    }
+
+    #[test]
+    fn records_are_kept_after_one_from_the_future() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let from_future = AuditRecord {
+            at: Timestamp::MAX,
+            ..record(1)
+        };
+        for record in [from_future, record(2)] {
+            let mut series = FileSeries::open(dir.path(), "calls", 2);
+            series.push(&record);
+            series.flush();
+        }
+        let bytes = fs::read(dir.path().join("calls.0.jsonl")).expect("a file");
+        let indexes: Vec<_> = newest_first(&bytes).map(|record| record.index).collect();
+        assert_eq!(indexes, [2, 1]);
     }
 
     #[test]

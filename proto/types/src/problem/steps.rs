@@ -40,7 +40,7 @@ impl Problem {
                 .or(Step::outside(format!("correct that of {node}"))),
             Cause::ClockRejected { .. } => Step::outside("correct the clock of its host")
                 .or(Step::outside("correct that of the leader")),
-            Cause::CertificateExpired { .. } => Step::run("run", muster("leave --force").on_node(name))
+            Cause::CertificateExpired { .. } => Step::outside("if the hosts' date is wrong, correct it").or(Step::run("else run", muster("leave --force").on_node(name)))
                 .then(self.node_removal())
                 .then(Step::read("get a command from", muster("join-token worker")))
                 .then(Step::outside("run that on its host")),

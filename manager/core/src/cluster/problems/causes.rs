@@ -139,15 +139,15 @@ fn has_effects(cause: &Cause) -> bool {
 }
 
 fn stops_tasks(cause: &Cause) -> bool {
-    matches!(
-        cause,
-        Cause::NodeDown
-            | Cause::EngineUnavailable { .. }
-            | Cause::DiskFailed {
-                stops_node: true,
-                ..
-            }
-    )
+    cause.is_node_down()
+        || matches!(
+            cause,
+            Cause::EngineUnavailable { .. }
+                | Cause::DiskFailed {
+                    stops_node: true,
+                    ..
+                }
+        )
 }
 
 impl<'a> CauseFinder<'a> {
@@ -184,7 +184,7 @@ impl<'a> CauseFinder<'a> {
                     .affected()
                     .iter()
                     .filter_map(|node| self.root(SubjectKind::Node, node));
-                of_nodes.find(|root| root.cause == Cause::NodeDown)
+                of_nodes.find(|root| root.cause.is_node_down())
             }
             Cause::BackupOverdue { .. } | Cause::BackupFailed { .. } => self
                 .root(SubjectKind::Volume, name)

@@ -6,12 +6,13 @@ use muster_types::{
     node::{Availability, EngineHealth, Node, NodeState},
     problem::{Problem, ProblemCause, SubjectKind},
     progress::ProgressState,
+    show,
     time::Timestamp,
 };
 
 use super::{LeaderFacts, ManagerHealth};
 use crate::{
-    cluster::drain::DrainJudge,
+    cluster::{drain::DrainJudge, liveness::NodeRejection},
     plan::stall::{self, StallCause},
     services::progress::{BLOCKED_MAX, Down},
     state::State,
@@ -35,7 +36,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
             // Everything else that is known about the node is outdated, or follows from this.
             problems.push(Problem {
                 since: down_since(node, facts),
-                ..problem(ProblemCause::NodeDown)
+                ..problem(why_down(node, facts))
             });
             continue;
         }
@@ -56,7 +57,63 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
             problems.extend(causes.map(problem));
         }
     }
+    problems.extend(differing_clocks(facts));
     problems
+}
+
+fn why_down(node: &Node, facts: &LeaderFacts<'_>) -> ProblemCause {
+    let Some(rejection) = facts.liveness.clocks.rejection(node.id) else {
+        return ProblemCause::NodeDown;
+    };
+    match rejection {
+        NodeRejection::RejectsLeader => ProblemCause::ClockRejected {
+            detail: "by its clock, the leader's certificate has expired or is not valid yet"
+                .to_owned(),
+        },
+        NodeRejection::NotYetValid => ProblemCause::ClockRejected {
+            detail: "by the leader's clock, its certificate is not valid yet".to_owned(),
+        },
+        NodeRejection::LongExpired { expires_at } => ProblemCause::CertificateExpired {
+            expires_at: *expires_at,
+        },
+        NodeRejection::Session(message) => ProblemCause::SessionRejected {
+            detail: message.clone(),
+        },
+    }
+}
+
+fn differing_clocks(facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let Some((reference, differing)) = facts.liveness.differing_clocks() else {
+        return Vec::new();
+    };
+    let mut problems = Vec::new();
+    for (node, lead_seconds) in differing {
+        let direction = if lead_seconds > 0 {
+            "ahead of"
+        } else {
+            "behind"
+        };
+        let cause = ProblemCause::ClockDiffers {
+            node: facts.node_name(reference),
+            detail: format!("{} {direction}", rounded(lead_seconds.unsigned_abs())),
+        };
+        problems.push(Problem::new(
+            SubjectKind::Node,
+            facts.node_name(node),
+            cause,
+        ));
+    }
+    problems
+}
+
+fn rounded(seconds: u64) -> String {
+    let (unit_seconds, unit) = match seconds {
+        0..7_200 => (60, "minute"),
+        7_200..172_800 => (3_600, "hour"),
+        _ => (86_400, "day"),
+    };
+    let count = seconds.saturating_add(unit_seconds / 2) / unit_seconds;
+    show::counted(usize::try_from(count).unwrap_or(usize::MAX), unit)
 }
 
 pub(super) fn down_since(node: &Node, facts: &LeaderFacts<'_>) -> Option<Timestamp> {
