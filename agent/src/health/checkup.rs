@@ -49,7 +49,7 @@ const REPORT_INTERVAL_FIRST: Duration = Duration::from_secs(5);
 pub(crate) enum HealthFinding {
     /// The task has not been ready yet. Holds the reason if it is time to report it.
     Starting(Option<String>),
-    /// The task has not been ready yet, and the engine could not run the probe. Holds the engine's error.
+    /// The engine could not run the probe. Holds the engine's error.
     NotRun(String),
     Healthy,
     /// A task that was ready is failing. Holds the number of failures in a row and the output of
@@ -214,15 +214,16 @@ impl HealthMonitor {
         let (reading, output) = match response {
             ProbeResult::Pass => (Some(ProbeReading::Pass), String::new()),
             // A backup has kept the container from responding.
-            ProbeResult::Fail(_) if self.freezes.since(&self.container, began) => {
+            ProbeResult::Fail(_) | ProbeResult::Unknown(_)
+                if self.freezes.since(&self.container, began) =>
+            {
                 (None, String::new())
             }
             ProbeResult::Fail(output) => (Some(ProbeReading::Fail), output),
-            ProbeResult::Unknown(why) if !self.judge.has_passed() => {
+            ProbeResult::Unknown(why) => {
                 self.next = Some(now + self.judge.delay());
                 return Some(HealthFinding::NotRun(why));
             }
-            ProbeResult::Unknown(_) => (None, String::new()),
         };
         let verdict = reading.map(|reading| {
             self.judge

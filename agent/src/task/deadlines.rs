@@ -3,6 +3,8 @@
 //! A task's actor sets them, and the monitor reports the tasks that have missed theirs. The managers decide whether
 //! such a task goes elsewhere, so a step is never aborted here. A wait for secrets, for volumes, for a device, for
 //! another task or for the application has no deadline.
+//!
+//! A running task has a deadline while the engine cannot run its health check. It stays, and the managers report it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -126,7 +126,7 @@ async fn a_container_lives_and_goes() {
         .exec(
             &container,
             &strings(&["/app", "alloc", "1"]),
-            Duration::from_millis(500),
+            Duration::from_secs(2),
         )
         .await;
     assert!(

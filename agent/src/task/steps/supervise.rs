@@ -315,16 +315,18 @@ impl Actor {
         retries: u32,
         verdicts: &mut CheckVerdicts,
     ) {
-        verdicts.is_healthy = finding == HealthFinding::Healthy;
         let task = self.task();
         if !matches!(finding, HealthFinding::NotRun(_)) {
+            verdicts.is_healthy = finding == HealthFinding::Healthy;
             self.context.deadlines.set(task, None);
         }
         match finding {
             HealthFinding::NotRun(why) => {
                 self.context.deadlines.keep_or_set(task, SHORT_STEP);
-                self.reporter
-                    .hindered(format!("its node cannot run the health check: {why}"));
+                if self.phase != Phase::Running {
+                    self.reporter
+                        .hindered(format!("its node cannot run the health check: {why}"));
+                }
             }
             HealthFinding::Starting(None) => {}
             HealthFinding::Starting(Some(why)) => {

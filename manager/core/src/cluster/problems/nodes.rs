@@ -53,7 +53,8 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
             let causes = described(node, facts, needs_networks)
                 .into_iter()
                 .chain(failed_disks(node, facts))
-                .chain(stalled_tasks(state, node, facts));
+                .chain(stalled_tasks(state, node, facts))
+                .chain(unchecked_task(state, node, facts));
             problems.extend(causes.map(problem));
         }
     }
@@ -202,6 +203,23 @@ fn stalled_tasks(state: &State, node: &Node, facts: &LeaderFacts<'_>) -> Option<
     })?;
     Some(ProblemCause::NodeDegraded {
         detail: format!("it makes no progress with task {}", task.name()),
+    })
+}
+
+/// Reports a running task whose health is unknown, although its engine responds.
+fn unchecked_task(state: &State, node: &Node, facts: &LeaderFacts<'_>) -> Option<ProblemCause> {
+    if node.description.as_ref()?.engine_health != EngineHealth::Ok {
+        return None;
+    }
+    let stalled = &facts.liveness.observation(node.id)?.stalled_tasks;
+    let mut tasks = stalled.iter().filter_map(|id| state.task(*id));
+    let task = tasks.find(|task| task.is_active() && task.status.running_at.is_some())?;
+    Some(ProblemCause::NodeDegraded {
+        detail: format!(
+            "its engine cannot run the health check of task {}, which may have reached its limit of \
+             memory or processes",
+            task.name()
+        ),
     })
 }
 
