@@ -43,7 +43,7 @@ pub struct NodeObservation {
     pub memory_shortage: Option<MemoryShortage>,
     pub full_disks: Vec<FullDisk>,
     pub failed_disks: Vec<FailedDisk>,
-    /// Tasks that do not run yet, and whose current step on this node has missed its deadline.
+    /// Tasks whose current step on this node has missed its deadline. For a running task, that is its health check.
     pub stalled_tasks: BTreeSet<TaskId>,
     pub exposed_ports: BTreeSet<ExposedPort>,
     pub unreachable: BTreeMap<NodeId, TrafficPath>,
