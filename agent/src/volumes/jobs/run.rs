@@ -402,23 +402,29 @@ async fn backup_action(
         };
         is_unchangeable &= is_unwritable(directory.data()).await;
     }
-    let running = host.volumes.containers.running();
-    let mut claims = running.iter().flat_map(|(task, _)| &task.volumes);
-    let in_use = claims.find(|claim| spec.volumes.contains(&claim.name));
-    if let Some(claim) = in_use
+    if let Some(name) = volume_in_use(host, spec)
         && spec.action() == Action::BackUpStopped
         && is_unwritable(&host.agent_dir).await
     {
         return Err(format!(
             "{} cannot be written, so a task that the backup stops would not start again; {}",
             host.agent_dir.display(),
-            live_backup(&claim.name)
+            live_backup(name)
         ));
     }
     Ok(if is_unchangeable {
         Action::BackUpLive
     } else {
         spec.action()
+    })
+}
+
+/// Returns a volume of the job that a running task has.
+fn volume_in_use<'a>(host: &JobHost, spec: &'a v1::VolumeJob) -> Option<&'a String> {
+    let running = host.volumes.containers.running();
+    spec.volumes.iter().find(|name| {
+        let mut claims = running.iter().flat_map(|(task, _)| &task.volumes);
+        claims.any(|claim| claim.name == **name)
     })
 }
 
