@@ -14,6 +14,7 @@ mod certificates;
 mod chaos;
 mod cleanup;
 mod clients;
+mod clocks;
 mod cluster;
 mod compatibility;
 mod compose_keys;

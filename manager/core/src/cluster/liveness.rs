@@ -199,8 +199,8 @@ impl Liveness {
         }
     }
 
-    /// Records that the clock was set back by `step` to `now`. The reports of standbys are dropped, because their copies
-    /// would seem younger than they are.
+    /// Records that the clock was set back by `step` to `now`. The reports of standbys are dropped, because their
+    /// copies would seem younger than they are.
     pub fn set_back(&mut self, step: Duration, now: Timestamp) {
         self.lived_since = now;
         self.standby_reports.clear();

@@ -405,6 +405,26 @@ mod tests {
     }
 
     #[test]
+    fn a_problem_is_announced_after_the_clock_was_set_back() {
+        let down = [Problem::new(
+            SubjectKind::Node,
+            "host2",
+            ProblemCause::NodeDown,
+        )];
+        let webhook = webhook(WebhookFormat::Json);
+        let mut tracker = ProblemTracker::default();
+        tracker.observe(
+            &down,
+            true,
+            Timestamp::EPOCH + Duration::from_hours(70 * 24),
+        );
+        for second in 0..300 {
+            tracker.observe(&down, true, Timestamp::from_millis(second * 1_000));
+        }
+        assert_eq!(tracker.due("ops", &webhook).begun.len(), 1);
+    }
+
+    #[test]
     fn an_incident_is_one_message_and_its_end_another() {
         let slack = || webhook(WebhookFormat::Slack);
         assert_eq!(

@@ -4,6 +4,7 @@
 mod absences;
 mod agents;
 mod audit;
+mod clocks;
 mod erring_operator;
 mod events;
 mod host_loss;

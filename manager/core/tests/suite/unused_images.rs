@@ -73,3 +73,13 @@ fn an_image_expires_after_its_last_use() {
     assert_eq!(prune(&mut world, at(KEPT_FOR + day)), "web nightly old new");
     assert_eq!(prune(&mut world, at(KEPT_FOR * 2)), "web");
 }
+
+#[test]
+fn a_clock_that_jumps_ahead_removes_no_image() {
+    let mut world = world(&["web=web"]);
+    world.commit(Command::AdoptFormat(muster_core::formats::LOG_FORMAT));
+    let at = |time: Duration| PruneScope::Expired(Timestamp::EPOCH + time);
+    assert_eq!(prune(&mut world, at(Duration::ZERO)), "web");
+    assert_eq!(prune(&mut world, at(KEPT_FOR * 3)), "web");
+    assert_eq!(prune(&mut world, at(KEPT_FOR * 4)), "");
+}

@@ -328,6 +328,10 @@ impl World {
         self.report_host(1, |all| _ = all.memory_peaks.insert(id, gibibytes << 30));
     }
 
+    pub(crate) fn clocks_mut(&mut self) -> &mut muster_core::cluster::liveness::NodeClocks {
+        &mut self.liveness.clocks
+    }
+
     pub(crate) fn liveness(&self) -> &Liveness {
         &self.liveness
     }

@@ -40,10 +40,13 @@ impl Problem {
                 .or(Step::outside(format!("correct that of {node}"))),
             Cause::ClockRejected { .. } => Step::outside("correct the clock of its host")
                 .or(Step::outside("correct that of the leader")),
-            Cause::CertificateExpired { .. } => Step::outside("if the hosts' date is wrong, correct it").or(Step::run("else run", muster("leave --force").on_node(name)))
-                .then(self.node_removal())
-                .then(Step::read("get a command from", muster("join-token worker")))
-                .then(Step::outside("run that on its host")),
+            Cause::CertificateExpired { .. } => {
+                let rejoin = Step::run("else run", muster("leave --force").on_node(name))
+                    .then(self.node_removal())
+                    .then(Step::read("get a command from", muster("join-token worker")))
+                    .then(Step::outside("run that on its host"));
+                Step::outside("if the hosts' date is wrong, correct it").or(rejoin)
+            }
             Cause::SessionRejected { .. } => {
                 Step::outside("remove that reason").or(self.node_removal())
             }

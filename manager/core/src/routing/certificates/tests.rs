@@ -95,3 +95,16 @@ fn attempts_with_two_failed_validations_stay_within_the_authoritys_limit() {
     row.fail(String::new(), false, Duration::from_hours(30), now);
     assert_eq!(row.backoff.unwrap().1, now + Duration::from_hours(30));
 }
+
+#[test]
+fn a_local_certificate_from_a_clock_that_was_ahead_is_signed_again() {
+    const TODAY: u64 = 21_000;
+    let (mut routing, table) = site("local");
+    let ahead = TODAY + 70;
+    row(&mut routing).succeed(
+        certificate(CertificateIssuer::Local, HOST, ahead),
+        day(ahead),
+    );
+    assert_eq!(work(&routing, &table, ahead), None);
+    assert_eq!(work(&routing, &table, TODAY), Some(SignLocally));
+}
