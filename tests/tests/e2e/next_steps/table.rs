@@ -31,6 +31,22 @@ const KINDS: &[(&str, Coverage)] = &[
         Followed("the_steps_end_the_problems_of_lost_nodes"),
     ),
     (
+        "clock-differs",
+        Followed("a_follower_with_a_wrong_clock_is_named_and_returns"),
+    ),
+    (
+        "clock-rejected",
+        Followed("a_leader_that_was_a_year_ahead_leaves_no_wrong_time"),
+    ),
+    (
+        "certificate-expired",
+        Followed("a_worker_whose_certificate_has_expired_for_good_joins_again"),
+    ),
+    (
+        "session-rejected",
+        NotFollowed("it needs a program of another protocol"),
+    ),
+    (
         "engine-unavailable",
         Followed("services_come_back_with_the_engine"),
     ),
@@ -67,6 +83,10 @@ const KINDS: &[(&str, Coverage)] = &[
     (
         "disk-low",
         Followed("what_has_filled_the_disk_is_named_and_can_be_removed"),
+    ),
+    (
+        "disk-failed",
+        Followed("a_node_whose_disk_turns_read_only_gets_no_work_and_gives_its_data_away"),
     ),
     (
         "service-offline",
@@ -287,6 +307,14 @@ const KINDS: &[(&str, Coverage)] = &[
     (
         "route-refused",
         Followed("no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported"),
+    ),
+    (
+        "route-failing",
+        Followed("a_release_that_fails_every_request_is_a_problem_and_a_probe_is_none"),
+    ),
+    (
+        "port-refused",
+        Followed("a_release_that_listens_at_another_port_is_rolled_back_or_reported"),
     ),
     (
         "route-exposed",
