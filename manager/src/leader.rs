@@ -264,9 +264,14 @@ impl Service {
             return None;
         }
         tracing::warn!(%from, %to, "a leader's clock was ahead; setting the cluster's time back");
+        let has_witness = liveness.has_clock_witness();
         let replica = self.replica.clone();
         Some(Box::pin(async move {
-            Event::ClockSetBack(replica.propose(Command::SetClockBack { to }).await)
+            Event::ClockSetBack(
+                replica
+                    .propose(Command::SetClockBack { to, has_witness })
+                    .await,
+            )
         }))
     }
 

@@ -302,8 +302,8 @@ fn dispatch(
             address,
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
-        Command::SetClockBack { to } => {
-            clock::set_back(state, *to, touched);
+        Command::SetClockBack { to, has_witness } => {
+            clock::set_back(state, *to, *has_witness, touched);
             stamp.version()
         }
         Command::NoteMemory(estimates) => {

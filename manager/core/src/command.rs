@@ -250,6 +250,9 @@ pub enum Command {
     /// Sets the state's time back to the leader's clock, with every stored time that is later.
     SetClockBack {
         to: Timestamp,
+        /// Another host confirms that clock. If none does, the clock may be the wrong one, and access tokens keep
+        /// their expiry.
+        has_witness: bool,
     },
     /// Records how many bytes of memory one task of each of these services uses.
     NoteMemory(Vec<(ServiceId, u64)>),

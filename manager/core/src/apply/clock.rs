@@ -5,10 +5,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-use muster_types::time::Timestamp;
+use muster_types::{access::TokenKind, time::Timestamp};
 
 use super::TouchedObjects;
 use crate::{
@@ -19,7 +20,12 @@ use crate::{
     },
 };
 
-pub(super) fn set_back(state: &mut State, to: Timestamp, touched: &mut TouchedObjects) {
+pub(super) fn set_back(
+    state: &mut State,
+    to: Timestamp,
+    has_witness: bool,
+    touched: &mut TouchedObjects,
+) {
     if to >= state.stamped {
         return;
     }
@@ -30,7 +36,16 @@ pub(super) fn set_back(state: &mut State, to: Timestamp, touched: &mut TouchedOb
         to,
         replacements: replacements(&collector.0, to),
     };
+    let former_access = Arc::clone(&state.access);
     times::visit(state, &mut correction);
+    if !has_witness {
+        let tokens = Arc::make_mut(&mut state.access).tokens.values_mut();
+        for (token, former) in tokens.zip(former_access.tokens.values()) {
+            if token.kind == TokenKind::Token {
+                token.expires_at = former.expires_at;
+            }
+        }
+    }
     state.stamped = to;
 
     touched.services.extend(state.services.keys().copied());

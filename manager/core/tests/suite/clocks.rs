@@ -5,10 +5,15 @@ use std::time::Duration;
 use muster_core::{
     apply::apply,
     cluster::liveness::NodeRejection,
-    command::{Command, CommandEntry},
+    command::{AccessCommand, Command, CommandEntry},
     state::{LogPosition, State},
 };
-use muster_types::time::Timestamp;
+use muster_types::{
+    access::{AccessRole, AccessToken, TokenKind},
+    id::TokenId,
+    time::Timestamp,
+    trust::Digest,
+};
 
 use crate::{problems::TestCluster, world::node_id};
 
@@ -71,7 +76,14 @@ fn no_stored_time_keeps_a_clock_that_was_ahead() {
     assert!(wrong_times(&before) > 10);
 
     let mut state = before.clone();
-    commit(&mut state, right, Command::SetClockBack { to: right });
+    commit(
+        &mut state,
+        right,
+        Command::SetClockBack {
+            to: right,
+            has_witness: true,
+        },
+    );
     assert_eq!(state.stamped(), right);
     assert_eq!(wrong_times(&state), 0, "{state:#?}");
     let created_at = |state: &State| state.service_named("web").expect("a service").created_at;
@@ -89,6 +101,48 @@ fn no_stored_time_keeps_a_clock_that_was_ahead() {
         tasks.into_iter().map(|(_, id)| id).collect::<Vec<_>>()
     };
     assert_eq!(by_age(&state), by_age(&before));
+}
+
+#[test]
+fn an_access_token_is_shortened_only_if_a_second_host_confirms_the_clock() {
+    let mut cluster = TestCluster::after("run 1s");
+    let right = cluster.world().now;
+    let wrong = right + DAY * 70;
+    let id = TokenId::from_bits(1);
+    let token = AccessToken {
+        id,
+        kind: TokenKind::Token,
+        name: "ci".to_owned(),
+        role: AccessRole::Deployer,
+        stacks: ["shop".to_owned()].into(),
+        hash: Digest([1; 32]),
+        root: cluster.world().state.authority().expect("a CA").root.digest,
+        parent: None,
+        created_at: wrong,
+        expires_at: Some(wrong + DAY),
+        created_by: None,
+        used_at: None,
+        session_length: None,
+    };
+    let mut before = cluster.world().state.clone();
+    let creation = AccessCommand::CreateToken {
+        token: Box::new(token),
+        certificate: None,
+    };
+    commit(&mut before, wrong, creation.into());
+    for (has_witness, expected) in [(true, right + DAY), (false, wrong + DAY)] {
+        let mut state = before.clone();
+        commit(
+            &mut state,
+            right,
+            Command::SetClockBack {
+                to: right,
+                has_witness,
+            },
+        );
+        let expires_at = state.access().tokens[&id].expires_at.expect("an expiry");
+        assert_eq!(expires_at, expected);
+    }
 }
 
 #[test]

@@ -454,7 +454,8 @@ fn membership() -> impl Strategy<Value = Command> {
         (token(), others).prop_map(|(token, others)| Command::CreateToken { token, others }),
         authority().prop_map(|authority| Command::RotateRoot { authority }),
         Just(Command::FinishRootRotation),
-        at().prop_map(|to| Command::SetClockBack { to }),
+        (at(), any::<bool>())
+            .prop_map(|(to, has_witness)| Command::SetClockBack { to, has_witness }),
         prop::option::of(Just(SealedContent::new(vec![1]))).prop_map(Command::SetUnlockKey),
         index().prop_map(|version| Command::UpdateCluster {
             version: Version(version),

@@ -198,7 +198,7 @@ impl Proposer {
 
 /// Returns the time to which the command sets the state's time back.
 fn target_of(command: &Command) -> Option<Timestamp> {
-    if let Command::SetClockBack { to } = command {
+    if let Command::SetClockBack { to, .. } = command {
         Some(*to)
     } else {
         None

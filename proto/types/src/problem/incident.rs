@@ -107,15 +107,18 @@ impl<'a> Incident<'a> {
 
     /// Returns each problem with its reason, and with its next step unless only the root's can help.
     pub fn entries(&self) -> impl Iterator<Item = (&'a Problem, String, Option<NextStep>)> {
-        self.problems().enumerate().map(|(at, problem)| {
-            let only_waits = matches!(
-                problem.cause,
-                Cause::TasksUnplaced { .. }
-                    | Cause::NoEligibleNode { .. }
-                    | Cause::ServiceOffline { .. }
-                    | Cause::RouteFailing { .. }
-                    | Cause::BackupOverdue { .. }
-            );
+        // The host and its data are intact, so nothing should be given up.
+        let is_of_clock = matches!(self.root.cause, Cause::ClockRejected { .. });
+        self.problems().enumerate().map(move |(at, problem)| {
+            let only_waits = is_of_clock
+                || matches!(
+                    problem.cause,
+                    Cause::TasksUnplaced { .. }
+                        | Cause::NoEligibleNode { .. }
+                        | Cause::ServiceOffline { .. }
+                        | Cause::RouteFailing { .. }
+                        | Cause::BackupOverdue { .. }
+                );
             (
                 problem,
                 problem.reason(),

@@ -348,10 +348,7 @@ fn sink_success(sink: &str) -> &'static str {
 async fn may_have_backlog(daemon: &Daemon) -> Result<bool, Error> {
     let problems = status::problems(daemon).await?;
     Ok(problems.iter().any(|problem| {
-        matches!(
-            problem.cause,
-            ProblemCause::LogSinkFailed { .. } | ProblemCause::NodeDown
-        )
+        problem.cause.is_node_down() || matches!(problem.cause, ProblemCause::LogSinkFailed { .. })
     }))
 }
 

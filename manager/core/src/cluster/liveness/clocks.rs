@@ -95,6 +95,15 @@ impl Liveness {
         agreeing > contradicting
     }
 
+    /// Returns whether a node besides the leader's own agrees with the leader's clock.
+    #[must_use]
+    pub fn has_clock_witness(&self) -> bool {
+        let leads = self.clocks.leads.iter();
+        let agreeing =
+            leads.filter(|(node, lead)| self.of(**node) == NodeState::Ready && agree(**lead, 0));
+        agreeing.count() > 1
+    }
+
     /// Returns a node with the median of the clocks, and the nodes whose clocks differ from it with their leads in
     /// seconds. Of two medians, the one nearer to the leader's clock counts.
     pub(crate) fn differing_clocks(&self) -> Option<(NodeId, BTreeMap<NodeId, i64>)> {
