@@ -53,7 +53,7 @@ pub(crate) type Leave = oneshot::Sender<executor::Result<u32>>;
 /// Everything that can wake the roster.
 enum RosterEvent {
     Shutdown,
-    Delta(Delta),
+    Delta(Box<Delta>),
     Written(CompletedWrite),
     Leave(Leave),
     CensusTaken,
@@ -180,11 +180,11 @@ impl Roster {
                 Some(removed) = self.orphans.removed() => RosterEvent::OrphanRemoved(removed),
                 Ok(()) = census.changed() => RosterEvent::CensusTaken,
                 written = self.intake.written(&self.context.store) => RosterEvent::Written(written),
-                Some(delta) = self.deltas.recv() => RosterEvent::Delta(delta),
+                Some(delta) = self.deltas.recv() => RosterEvent::Delta(Box::new(delta)),
             };
             match event {
                 RosterEvent::Shutdown => break,
-                RosterEvent::Delta(delta) => self.take_in(delta).await,
+                RosterEvent::Delta(delta) => self.take_in(*delta).await,
                 RosterEvent::Written(written) => self.written(written),
                 RosterEvent::Leave(leave) => return self.leave(leave, &shutdown).await,
                 RosterEvent::CensusTaken => self.remove_orphans(),
