@@ -81,11 +81,26 @@ impl Problem {
                     "keep less for the host with",
                     muster("node update --system-memory SIZE").arg(name),
                 )),
+            // The node's other tasks are healthy, and a drain would move them.
+            Cause::DiskFailed {
+                stops_node: false,
+                volumes,
+                ..
+            } if !volumes.is_empty() => {
+                let relocation = match volumes.as_slice() {
+                    [volume] => muster("volume move").arg(volume),
+                    _ => muster("volume move VOLUME"),
+                };
+                Step::run("move each of those volumes away with", relocation)
+                    .or(Step::outside("repair the disk"))
+                    .or(Step::run("move everything away with", RepairKind::DrainNode.of(name)))
+            }
             Cause::DiskFailed { .. } => {
                 Step::run("move its tasks and volumes away with", RepairKind::DrainNode.of(name))
                     .or(Step::outside("repair the disk and restart the host"))
             }
             Cause::DiskLow { .. } => Step::outside("enlarge the disk")
+                .or(Step::run("move a volume away with", muster("volume move VOLUME")))
                 .or(Step::run("remove unused images with", muster("image prune --cluster")))
                 .or(Step::run(
                     "delete former data with",
