@@ -48,12 +48,13 @@ async fn newest_backup(daemon: &Daemon, name: &str) -> Result<String, Error> {
         .filter(|volume| volume.name == name)
         .filter_map(|volume| volume.backup.as_ref())
         .any(|status| status.method == "command");
-    // As in `volume restore`, an occasional dump does not displace the backups of the files.
+    // As in `volume restore`, an occasional dump does not displace the backups of the files. The last of the
+    // others is the newest, also if a wrong clock has given an earlier one a later date.
     let newest = listed
         .backups
         .into_iter()
         .filter(|backup| backup.origin() == v1::stored_backup::Origin::Own)
-        .max_by_key(|backup| (has_regular_dumps || !backup.is_dump, backup.created_at));
+        .max_by_key(|backup| has_regular_dumps || !backup.is_dump);
     match newest {
         Some(backup) if backup.shrunk_from_bytes.is_none() => Ok(backup.id),
         Some(_) => Err(Error::Failed(format!(
