@@ -41,6 +41,34 @@ const PORTS_MAX: usize = 16;
 /// Returns the latest assignment of a task.
 pub(crate) type AssignmentSource = Box<dyn Fn() -> Arc<Assignment> + Send + Sync>;
 
+/// Each string says what the task lacks.
+pub(crate) enum PortVerdict {
+    Listens,
+    Waiting(String),
+    /// The server of an update has started, and keeps listening at other addresses. The old task may have stopped for
+    /// it, so the update should not wait for its progress deadline.
+    Misplaced(String),
+}
+
+/// The time since which a task has listened only at other addresses than its published ports.
+#[derive(Default)]
+struct Misplacement(Option<Instant>);
+
+impl Misplacement {
+    /// Returns true once for each [`START_MAX`] of that time. A task without any listener may still be starting.
+    fn is_due(&mut self, listeners: &TaskListeners) -> bool {
+        if listeners.elsewhere.is_empty() {
+            self.0 = None;
+            return false;
+        }
+        let is_due = self.0.get_or_insert_with(Instant::now).elapsed() >= START_MAX;
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
 pub(crate) struct PublishedPortProber {
     ingress: ingress::Handle,
     executor: Arc<dyn Executor>,
@@ -57,6 +85,7 @@ pub(crate) struct PublishedPortProber {
     /// Ports that have accepted a connection without a visible listener, as in a sandbox with its own network stack.
     accepting: BTreeSet<u16>,
     listeners: TaskListeners,
+    misplacement: Misplacement,
 }
 
 impl PublishedPortProber {
@@ -80,14 +109,12 @@ impl PublishedPortProber {
             changed_at: Instant::now(),
             accepting: BTreeSet::new(),
             listeners: TaskListeners::default(),
+            misplacement: Misplacement::default(),
         }
     }
 
     /// Yields the changes of a readiness check if `is_awaited`, up to its first pass. Then it only reports listeners.
-    pub(crate) fn verdicts(
-        self,
-        is_awaited: bool,
-    ) -> impl Stream<Item = Result<(), String>> + Send {
+    pub(crate) fn verdicts(self, is_awaited: bool) -> impl Stream<Item = PortVerdict> + Send {
         let began = Instant::now();
         stream::unfold(
             (self, is_awaited, false),
@@ -102,13 +129,15 @@ impl PublishedPortProber {
                         let missing =
                             missing(&awaited, &published, &prober.listeners, began.elapsed());
                         if missing.is_empty() {
-                            return Some((Ok(()), (prober, false, false)));
+                            return Some((PortVerdict::Listens, (prober, false, false)));
+                        }
+                        let fault = prober.listeners.fault(&missing);
+                        let why = format!("{fault}; the task before it served the published port");
+                        if prober.misplacement.is_due(&prober.listeners) && awaited.are_required {
+                            return Some((PortVerdict::Misplaced(why), (prober, true, true)));
                         }
                         if !has_failed && began.elapsed() >= REPORT_AFTER {
-                            let fault = prober.listeners.fault(&missing);
-                            let why =
-                                format!("{fault}; the task before it served the published port");
-                            return Some((Err(why), (prober, true, true)));
+                            return Some((PortVerdict::Waiting(why), (prober, true, true)));
                         }
                     }
                     sleep(prober.interval(is_awaited)).await;
@@ -303,6 +332,24 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_is_misplaced_after_a_minute_at_another_port() {
+        let elsewhere = TaskListeners {
+            elsewhere: [SocketAddr::from(([0, 0, 0, 0], 81))].into(),
+            ..TaskListeners::default()
+        };
+        let mut misplacement = Misplacement::default();
+        assert!(!misplacement.is_due(&TaskListeners::default()));
+        sleep(START_MAX * 2).await;
+        assert!(
+            !misplacement.is_due(&elsewhere),
+            "a slow start does not count"
+        );
+        sleep(START_MAX).await;
+        assert!(misplacement.is_due(&elsewhere));
+        assert!(!misplacement.is_due(&elsewhere));
     }
 
     #[test]

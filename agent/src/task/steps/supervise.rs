@@ -13,7 +13,7 @@ use crate::{
     health::{
         checkup::{HealthFinding, HealthMonitor, PriorHealth},
         probe::ProbeTarget,
-        published_ports::PublishedPortProber,
+        published_ports::{PortVerdict, PublishedPortProber},
         routed_ports::RoutedPortProber,
         traffic,
     },
@@ -31,7 +31,7 @@ enum ContainerEvent {
     Examined(HealthFinding),
     Checked(CheckKind, Result<(), String>),
     RoutesProbed(Result<(), String>),
-    PortsProbed(Result<(), String>),
+    PortsProbed(PortVerdict),
     NetworkLost,
     /// The fence has frozen or thawed it.
     FenceChanged,
@@ -173,9 +173,7 @@ impl Actor {
                     self.follow(&verdicts).await;
                 }
                 ContainerEvent::PortsProbed(verdict) => {
-                    verdicts.serves_ports = verdict.is_ok();
-                    verdicts.port_fault = verdict.err();
-                    self.follow(&verdicts).await;
+                    self.handle_ports(verdict, &mut verdicts).await
                 }
                 ContainerEvent::Checked(kind, verdict) => {
                     match kind {
@@ -341,13 +339,29 @@ impl Actor {
                     "health check failed {failures} of {retries}: {output}"
                 ));
             }
-            HealthFinding::Unhealthy(output) => {
-                warn!(%task, reason = output, "unhealthy; the task is stopped");
-                drop(self.context.drain(task));
-                self.unhealthy = Some(output);
-                self.leaving_since = Instant::now();
-                self.phase = Phase::Leaving;
-            }
+            HealthFinding::Unhealthy(output) => self.stop_unhealthy(output),
         }
+    }
+
+    async fn handle_ports(&mut self, verdict: PortVerdict, verdicts: &mut CheckVerdicts) {
+        verdicts.port_fault = match verdict {
+            PortVerdict::Listens => None,
+            // A task whose checks do not pass yet may still be starting.
+            PortVerdict::Misplaced(why) if verdicts.is_healthy && verdicts.is_ready => {
+                return self.stop_unhealthy(why);
+            }
+            PortVerdict::Waiting(why) | PortVerdict::Misplaced(why) => Some(why),
+        };
+        verdicts.serves_ports = verdicts.port_fault.is_none();
+        self.follow(verdicts).await;
+    }
+
+    fn stop_unhealthy(&mut self, reason: String) {
+        let task = self.task();
+        warn!(%task, reason = reason.as_str(), "unhealthy; the task is stopped");
+        drop(self.context.drain(task));
+        self.unhealthy = Some(reason);
+        self.leaving_since = Instant::now();
+        self.phase = Phase::Leaving;
     }
 }
