@@ -5,7 +5,7 @@
 //!
 //! One client that probes a site must not make it look broken. Yet a site may have only one client, and behind a CDN
 //! all clients have one address. So errors count in full while nobody else is served. Once another client is served,
-//! the errors that one client gets in a row count as one.
+//! errors that nearly all go to one client do not count.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,6 +22,10 @@ const RESPONSES_MIN: u64 = 10;
 const AGE_MAX: Duration = Duration::from_mins(5);
 /// A route without an error for this time does not fail, even if it has had no request since.
 const QUIET_MIN: Duration = Duration::from_mins(1);
+/// The errors of one client form a run on each node that it uses. The rare errors of others split those runs, so one
+/// more run is allowed for so many responses that others are served.
+const RUNS_OF_ONE_CLIENT: u64 = 4;
+const SERVED_PER_RUN: u64 = 10;
 /// Time whose responses share a sample.
 const SAMPLE_TIME: Duration = Duration::from_secs(5);
 
@@ -64,7 +68,10 @@ impl ResponseTally {
     }
 
     fn is_mostly_errors(self) -> bool {
-        let is_one_client = self.served_others > 0 && self.error_runs <= self.served_others;
+        let runs_max = self
+            .served_others
+            .min(RUNS_OF_ONE_CLIENT + self.served_others / SERVED_PER_RUN);
+        let is_one_client = self.served_others > 0 && self.error_runs <= runs_max;
         self.errors > self.responses / 2 && !is_one_client
     }
 }
@@ -261,6 +268,15 @@ mod tests {
             failing(|_| vec![(3, 500), (4, 500), (CUSTOMER, 200)]),
             Some((30, 599))
         );
+    }
+
+    #[test]
+    fn clients_that_fail_in_turn_are_not_one_client() {
+        let in_turn = |second: u64| {
+            let client = u8::try_from(second / 3 % 10).unwrap() + 10;
+            vec![(client, 500), (client, 500), (client, 500), (CUSTOMER, 200)]
+        };
+        assert_eq!(failing(in_turn), Some((30, 599)));
     }
 
     #[test]

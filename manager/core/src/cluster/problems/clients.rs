@@ -70,6 +70,14 @@ pub(super) fn is_wanted(service: &Service) -> bool {
     !service.is_dormant() && service.spec.mode.replicas() != Some(0)
 }
 
+pub(super) fn needs_stopped_service(state: &State, service: &Service) -> bool {
+    let needed = Dependencies::of(state).needs(&service.spec.name);
+    needed
+        .into_iter()
+        .filter_map(|name| state.service_named(name))
+        .any(|other| !is_wanted(other))
+}
+
 /// Returns the time of the last event that may have repaired the service: a deployment of its stack, or the update or
 /// the return of the service or of one that it needs.
 fn last_change(

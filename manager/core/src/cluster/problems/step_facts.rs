@@ -52,8 +52,8 @@ fn of_service(state: &State, leader: &LeaderFacts<'_>, problem: &Problem) -> Opt
     let service = state.service_named(&problem.subject.name)?;
     let waiting = obstacle(state, leader, service, &problem.cause);
     // A rollback does not bring back the service that a route depends on.
-    let has_other_cause =
-        problem.caused_by.is_some() && matches!(problem.cause, ProblemCause::RouteFailing { .. });
+    let has_other_cause = matches!(problem.cause, ProblemCause::RouteFailing { .. })
+        && (problem.caused_by.is_some() || clients::needs_stopped_service(state, service));
     Some(StepFacts {
         lacks_earlier_version: service.previous.is_none(),
         is_after_update: !has_other_cause && clients::is_after_update(state, service, leader.now),

@@ -161,6 +161,21 @@ fn a_release_that_fails_its_requests_is_a_problem_until_its_rollback() {
 }
 
 #[test]
+fn a_rollback_is_no_step_for_a_site_whose_database_was_stopped() {
+    let mut observed = ObservedStack::deploy(&shop("api-1"));
+    observed.stack.deploy(&shop("api-2"));
+    observed.stack.update_by_hand("db", "replicas=0");
+    observed.fail_for(45);
+    let problems = observed.problems();
+    assert_eq!(problems[0].cause.kind(), "route-failing");
+    assert!(
+        !problems[0].to_string().contains("rollback"),
+        "{}",
+        problems[0]
+    );
+}
+
+#[test]
 fn an_incident_names_the_sites_that_depend_on_its_service() {
     let mut observed = ObservedStack::deploy(&shop("api-1"));
     observed.crash("db");
