@@ -58,4 +58,4 @@ pub use provisions::ClusterImageLoader;
 pub use session::known_managers::LeftBehind;
 pub use shutdown::{ShutdownResult, stop_containers};
 pub use usage::history::UsageRecorder;
-pub use volumes::{VolumeData, run_volume_job};
+pub use volumes::{VolumeData, remove_volume_markers, run_volume_job};

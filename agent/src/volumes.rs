@@ -19,6 +19,7 @@ mod host_volumes;
 mod image_volumes;
 mod jobs;
 mod locations;
+mod markers;
 mod missing;
 mod mounts;
 mod open_files;
@@ -64,7 +65,9 @@ pub(crate) use self::{
     sizes::measure,
     standby::{StandbyHost, Standbys},
 };
-pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
+pub use self::{
+    markers::remove_volume_markers, process::run_job as run_volume_job, transfer::VolumeData,
+};
 use crate::{
     executor::{Executor, ExecutorError, Result, volumes::VolumeStore},
     fence::Grants,

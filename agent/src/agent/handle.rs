@@ -173,6 +173,12 @@ impl Handle {
         self.session_problem.borrow().clone()
     }
 
+    /// Returns whether a manager has welcomed this agent, and the session has not ended since.
+    #[must_use]
+    pub fn has_session(&self) -> bool {
+        self.orders.borrow().is_some() && self.session_problem.borrow().is_none()
+    }
+
     /// Returns the address of the host of which this one is a clone, once a manager has found that. The agent then
     /// opens no more sessions.
     #[must_use]

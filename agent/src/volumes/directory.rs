@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 use super::host_files::{self, INTERNAL_PREFIX, Identity};
 
-const MARKER_FILE: &str = "muster.json";
+pub(super) const MARKER_FILE: &str = "muster.json";
 const UPLOAD_PREFIX: &str = "upload-";
 const FORMER_PREFIX: &str = "former-";
 const NEXT_PREFIX: &str = "next-";

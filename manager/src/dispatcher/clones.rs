@@ -21,7 +21,7 @@ use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::{Dispatcher, hello};
+use super::{Dispatcher, hello, sessions::Sessions};
 
 /// Maximum wait for the daemon at the recorded address. It is half of the time that an agent waits for its welcome.
 const PROBE_MAX: Duration = Duration::from_secs(1);
@@ -48,6 +48,12 @@ pub(crate) async fn judge(members: &Members, recorded: &Peer, challenge: u64) ->
         Ok(Some(false)) => HostVerdict::Clone,
         Ok(None) | Err(_) => HostVerdict::Unknown,
     }
+}
+
+/// Returns whether some host has sent the node's last heartbeats in time.
+pub(crate) fn has_live_session(sessions: &Sessions, node: NodeId, timing: LeaseTiming) -> bool {
+    let silence = sessions.silence(node);
+    silence.is_some_and(|silence| silence < timing.heartbeat * 2)
 }
 
 /// A host that requests a session.
@@ -96,8 +102,7 @@ pub(super) async fn check(dispatcher: &Dispatcher, applicant: Applicant<'_>) -> 
         HostVerdict::Clone => Err(rejection(&recorded)),
         HostVerdict::Unknown => {
             // One lost probe must not give the node to a clone while the original sends heartbeats.
-            let silence = dispatcher.sessions.silence(node);
-            let is_in_use = silence.is_some_and(|silence| silence < timing.heartbeat * 2);
+            let is_in_use = has_live_session(&dispatcher.sessions, node, timing);
             if is_in_use && applicant.has_moved(&recorded.address) {
                 return Err(Status::unavailable(format!(
                     "the node still has a session from {}; its new address counts once that one has ended",

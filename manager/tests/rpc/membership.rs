@@ -18,7 +18,10 @@ use muster_types::{
 use tokio::{io::AsyncWriteExt, net::TcpListener, task::JoinSet};
 use tonic::{Code, Request, Status};
 
-use crate::bench::{Bench, CALLER, CALLERS_ROOT, NODE, soon};
+use crate::{
+    agent::Agent,
+    bench::{Bench, CALLER, CALLERS_ROOT, NODE, soon},
+};
 
 /// A host that wants to become a node.
 pub(crate) struct JoiningHost {
@@ -383,5 +386,29 @@ async fn the_only_manager_stays() {
         nameless.map(|_| ()).expect_err("nobody").code(),
         Code::Unauthenticated
     );
+    bench.stop().await;
+}
+
+/// The departure of the only manager would be rejected, so a success shows that none was attempted.
+#[tokio::test]
+async fn a_host_without_the_nodes_live_session_leaves_without_removing_the_node() {
+    let bench = Bench::start().await;
+    let agent = Agent::connect(&bench).await;
+    let message = v1::DepartRequest {
+        force: true,
+        challenge: 0,
+        lacks_session: true,
+    };
+    let mut client = bench.membership();
+    soon("a departure between two heartbeats", async {
+        for sequence in 1.. {
+            agent.heartbeat(sequence, None).await;
+            if client.depart(requested_by(NODE, message)).await.is_ok() {
+                break;
+            }
+        }
+    })
+    .await;
+    assert!(read(&bench, |state| state.node(NODE).is_some()));
     bench.stop().await;
 }

@@ -114,6 +114,11 @@ fn a_cloned_worker_runs_nothing_until_it_leaves_or_joins_as_a_new_node() {
         .follow_with("join-token", || cluster.join(CLONE, "worker"));
     assert_eq!(cluster.sh(NODES), "host1 Ready\nhost2 Ready\nhost3 Ready");
     assert_eq!(cluster.host_of("db"), WORKER);
+    let copy = "find /var/lib/muster/engine/volumes/db -name row -o -name muster.json";
+    assert_eq!(
+        cluster.on(CLONE, copy),
+        "/var/lib/muster/engine/volumes/db/data/row"
+    );
     assert_eq!(cluster.on(WORKER, SERVERS), server);
     assert_eq!(cluster.on(CLONE, SERVERS), "");
 }

@@ -96,15 +96,20 @@ impl Host {
         true
     }
 
-    /// Notifies the leader that the clone gives up the identity.
-    pub(super) async fn part_as_clone(&self) {
+    /// Gives up the original's claim to the volumes, and notifies the leader.
+    pub(super) async fn part_as_clone(&self) -> anyhow::Result<()> {
         let Some(cloned) = self.cloned_identity() else {
-            return;
+            return Ok(());
         };
+        let executor = self.executor(&cloned.record).await?;
+        muster_agent::remove_volume_markers(&*executor, self.data_dir.host_volumes())
+            .await
+            .context("cannot mark the volumes of this clone as copies")?;
         let reported = timeout(LAST_REPORT_MAX, self.report_clone(&cloned, true)).await;
         if !matches!(reported, Ok(Ok(()))) {
             tracing::info!("the leader was not notified that this clone leaves");
         }
+        Ok(())
     }
 
     fn record_verdict(&self, record: Record, original: String) {

@@ -79,7 +79,7 @@ impl Host {
             Some(record) if record.phase == Phase::Leaving => Ok((record, Vec::new())),
             // The node belongs to another host, and stays in the cluster.
             Some(record) if self.cloned_identity().is_some() => {
-                self.part_as_clone().await;
+                self.part_as_clone().await?;
                 Ok((self.leaving(record)?, Vec::new()))
             }
             Some(record) if record.phase == Phase::Member && record.is_locked() => {

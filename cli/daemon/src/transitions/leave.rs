@@ -34,7 +34,8 @@ pub(crate) async fn part(member: &Member, force: Force) -> anyhow::Result<Vec<St
     let advice = member
         .serving()
         .and_then(|manager| manager.advice_without(member.record().node_id));
-    let warnings = request_removal(&member.managers(), member.record(), force).await?;
+    let has_session = member.agent().has_session();
+    let warnings = request_removal(&member.managers(), member.record(), has_session, force).await?;
     Ok(if warnings.is_empty() {
         advice.into_iter().collect()
     } else {
@@ -55,6 +56,7 @@ pub(crate) async fn part_as(
             addresses: managers.all(),
         },
         record,
+        false,
         force,
     )
     .await
@@ -79,10 +81,15 @@ pub(crate) fn part_locked(id: NodeId, force: Force) -> anyhow::Result<Vec<String
 async fn request_removal(
     managers: &Managers,
     record: &Record,
+    has_session: bool,
     force: Force,
 ) -> anyhow::Result<Vec<String>> {
-    let challenge = muster_agent::challenge::issue();
-    let depart = |force| managers.depart(record.node_id, v1::DepartRequest { force, challenge });
+    let request = v1::DepartRequest {
+        force: false,
+        challenge: muster_agent::challenge::issue(),
+        lacks_session: !has_session,
+    };
+    let depart = |force| managers.depart(record.node_id, v1::DepartRequest { force, ..request });
     let why_not = match (depart(false).await, force) {
         (Ok(()), _) => return Ok(Vec::new()),
         (Err(why), Force::No) => {

@@ -3,6 +3,7 @@
 
 use muster_ca::PeerIdentity;
 use muster_core::{
+    cluster::lease_timing::LeaseTiming,
     command::{Command, Departure},
     rejection::Rejection,
     state::CommandOutcome,
@@ -32,17 +33,13 @@ impl Membership {
         caller: &PeerIdentity,
         request: v1::DepartRequest,
     ) -> Result<v1::DepartResponse, Status> {
-        let v1::DepartRequest { force, challenge } = request;
+        let force = request.force;
         self.up_to_date().await?;
         let id = caller.node_id;
         let Some(node) = self.node(caller)? else {
             return Ok(v1::DepartResponse {});
         };
-        let recorded = Peer {
-            node_id: id,
-            address: node.address.clone(),
-        };
-        if clones::judge(&self.handle.members, &recorded, challenge).await == HostVerdict::Clone {
+        if self.is_from_clone(&node, request).await {
             tracing::info!(node = %id, "a clone of a node has left; the node stays");
             return Ok(v1::DepartResponse {});
         }
@@ -65,6 +62,23 @@ impl Membership {
         }
         tracing::info!(node = %id, "a node has left");
         Ok(v1::DepartResponse {})
+    }
+
+    async fn is_from_clone(&self, node: &Node, request: v1::DepartRequest) -> bool {
+        let recorded = Peer {
+            node_id: node.id,
+            address: node.address.clone(),
+        };
+        match clones::judge(&self.handle.members, &recorded, request.challenge).await {
+            HostVerdict::Original => false,
+            HostVerdict::Clone => true,
+            // A mistake here only leaves the node in the list.
+            HostVerdict::Unknown => {
+                let timing = self.handle.replica.read(LeaseTiming::of);
+                request.lacks_session
+                    && clones::has_live_session(&self.handle.sessions, node.id, timing)
+            }
+        }
     }
 
     /// Returns None if the node has already been removed.
