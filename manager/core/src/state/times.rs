@@ -22,7 +22,7 @@ pub(crate) trait TimeVisitor {
     /// Visits the time at which something has happened.
     fn past(&mut self, time: &mut Timestamp);
 
-    /// Visits the end of a delay whose start is not stored. It does no harm if such a delay ends early.
+    /// Visits the end of a delay. If its start is not stored, it must do no harm that the delay ends early.
     fn delay_end(&mut self, time: &mut Timestamp);
 }
 
@@ -87,12 +87,15 @@ fn optional(time: &mut Option<Timestamp>, visitor: &mut dyn TimeVisitor) {
     }
 }
 
-/// Visits the start of a period, and moves its end along.
+/// Visits the start of a period. Its end counts as that of a delay if it comes from the same wrong clock, so a period
+/// that is over stays over.
 fn period(start: &mut Timestamp, end: Option<&mut Timestamp>, visitor: &mut dyn TimeVisitor) {
     let former_start = *start;
     visitor.past(start);
-    if let Some(end) = end.filter(|end| **end != Timestamp::MAX) {
-        *end = end.minus(former_start.since(*start));
+    if former_start.is_ahead_of(*start)
+        && let Some(end) = end.filter(|end| **end != Timestamp::MAX)
+    {
+        visitor.delay_end(end);
     }
 }
 
@@ -226,7 +229,9 @@ fn standbys(standbys: &mut Standbys, visitor: &mut dyn TimeVisitor) {
         visitor.past(&mut standby.since);
     }
     for lost in standbys.lost_periods.values_mut().flatten() {
-        period(&mut lost.until, Some(&mut lost.from), visitor);
+        let length = lost.until.since(lost.from);
+        visitor.past(&mut lost.until);
+        lost.from = lost.from.min(lost.until.minus(length));
     }
 }
 

@@ -143,6 +143,21 @@ fn an_access_token_is_shortened_only_if_a_second_host_confirms_the_clock() {
         let expires_at = state.access().tokens[&id].expires_at.expect("an expiry");
         assert_eq!(expires_at, expected);
     }
+
+    let mut state = before;
+    commit(&mut state, wrong + DAY * 2, Command::NoteMemory(Vec::new()));
+    commit(
+        &mut state,
+        right,
+        Command::SetClockBack {
+            to: right,
+            has_witness: true,
+        },
+    );
+    assert!(
+        state.access().tokens[&id].is_expired(right),
+        "no token is revived"
+    );
 }
 
 #[test]
