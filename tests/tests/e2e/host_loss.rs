@@ -172,6 +172,60 @@ fn the_check_names_each_gap_until_it_is_closed() {
     laptop.fails("admin cluster check", "`muster image push rare:1`");
 }
 
+/// Waits for a step of the check that has `words`, and runs its first command as it is printed.
+fn follow_step(laptop: &Laptop, words: &str, values: &[(&str, &str)]) {
+    let step = laptop.until(&format!(
+        "{{ admin cluster check || true; }} | grep -F -- '-> ' | grep -F -- '{words}'"
+    ));
+    let quoted = step.split('`').nth(1).expect(&step);
+    let mut command = quoted.strip_prefix("muster ").expect(&step).to_owned();
+    for (placeholder, value) in values {
+        command = command.replace(placeholder, value);
+    }
+    laptop.ok(&format!("admin {command}"));
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn the_printed_steps_close_the_gaps() {
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &engine::real(), 3);
+    laptop.load_busybox(&["app:1"]);
+    let file = "
+services:
+  db: {image: 'app:1', restart: always, volumes: ['db:/db'], x-muster: {routes: ['shop.test:80']}}
+volumes: {db: }
+";
+    laptop.write("compose.yml", file);
+    laptop.ok(
+        "mkdir store; admin up -p shop; admin exec shop_db touch /db/rows
+        admin node update --label-add disk=fast self
+        admin service create -q --name bound --constraint node.labels.disk==fast app:1
+        admin service create -q --name apart --replicas 3 --replicas-max-per-node 1 app:1",
+    );
+
+    follow_step(&laptop, "--constraint-rm", &[]);
+    follow_step(&laptop, "--replicas-max-per-node", &[]);
+    follow_step(
+        &laptop,
+        "backup-store add",
+        &[("NAME URL", "local $PWD/store")],
+    );
+    laptop.until("{ admin cluster check || true; } >said; grep 'set `x-muster.standby.max_loss` .* to 2m' said");
+    laptop.write(
+        "compose.yml",
+        &format!("{file}x-muster: {{standby: {{max_loss: 2m}}}}\n"),
+    );
+    laptop.ok("admin up -p shop");
+
+    let said = laptop.until("admin cluster check");
+    assert!(said.contains("shop.test is back after about"), "{said}");
+    assert!(!said.contains("->"), "{said}");
+    assert!(
+        said.ends_with("the cluster survives the loss of any node"),
+        "{said}"
+    );
+}
+
 #[muster_lab::test(full(embedded), release(docker), lease = 15)]
 fn a_cluster_can_require_to_survive_each_loss() {
     require!(busybox::present());

@@ -466,7 +466,21 @@ impl TokenView<'_> {
     fn losses(&self, losses: &mut [v1::HostLoss]) {
         for v1::HostLoss { effects, sites, .. } in losses {
             sites.retain(|site| self.token.covers(site.stack.as_deref()));
-            self.sentences(sites.iter_mut().map(|site| &mut site.summary));
+            for site in sites {
+                let count = site.services.len();
+                site.services.retain(|name| {
+                    let service = self.state.service_named(name);
+                    service.is_some_and(|service| self.has(&service.spec.labels))
+                });
+                // The sentence would name that service or its volume.
+                if site.services.len() < count {
+                    site.summary = format!(
+                        "{} suffers from the loss of a service of another stack",
+                        site.name
+                    );
+                    site.backup_at = None;
+                }
+            }
             for one in effects
                 .iter_mut()
                 .filter(|one| !self.token.covers(one.stack.as_deref()))

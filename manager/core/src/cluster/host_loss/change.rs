@@ -7,7 +7,7 @@ use std::{
     fmt,
 };
 
-use muster_types::{id::NodeId, service::Service, show, waiting::WaitingOn};
+use muster_types::{id::NodeId, service::Service, show, stack::owner, waiting::WaitingOn};
 
 use super::{
     LossCause, LossEffect, LossQuery, LossSubject, Outcome, Sites, advice, check, is_required,
@@ -203,6 +203,7 @@ pub fn warnings(
         ..LossQuery::default()
     };
     sentences(
+        before.state,
         after,
         &wider_gaps(before, after, &query).unwrap_or_default(),
     )
@@ -267,7 +268,7 @@ pub fn admit(
         })
         .collect();
     if errors.is_empty() {
-        Ok(sentences(after, &gaps))
+        Ok(sentences(before.state, after, &gaps))
     } else {
         Err(errors)
     }
@@ -323,12 +324,24 @@ fn changes<'a>(before: ClusterView<'_>, after: &'a State) -> BTreeMap<&'a str, C
 }
 
 /// Returns the words for the sites that go offline with the services that stop. They are empty if there is none.
-fn offline_sites(state: &State, gaps: &BTreeMap<String, LossGap>) -> String {
+///
+/// A change of services names only the sites of their stacks, because its caller may not see the others.
+fn offline_sites(before: &State, state: &State, gaps: &BTreeMap<String, LossGap>) -> String {
+    let changed_stacks: BTreeSet<Option<&str>> = state
+        .services()
+        .filter(|new| {
+            before
+                .service(new.id)
+                .is_none_or(|old| old.spec != new.spec)
+        })
+        .map(|service| owner(&service.spec.labels))
+        .collect();
     let routed = routing::services(state);
     let sites = Sites::of(state, |id| routed.get(&id));
     let stopped = gaps.iter().filter(|(_, gap)| gap.outcome == Outcome::Stops);
     let names: BTreeSet<String> = stopped
         .flat_map(|(service, _)| sites.needing(service))
+        .filter(|(_, stack)| changed_stacks.is_empty() || changed_stacks.contains(stack))
         .map(|(name, _)| name.to_owned())
         // A service that only publishes ports is named already.
         .filter(|name| !gaps.contains_key(name))
@@ -340,7 +353,7 @@ fn offline_sites(state: &State, gaps: &BTreeMap<String, LossGap>) -> String {
     format!(", and take {} offline", show::listed(&names, NAMES_MAX))
 }
 
-fn sentences(after: &State, gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
+fn sentences(before: &State, after: &State, gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
     let ways = [
         (Outcome::Stops, "stop"),
         (Outcome::Overloads, "leave too little memory for"),
@@ -353,7 +366,7 @@ fn sentences(after: &State, gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
         (!names.is_empty()).then(|| {
             let names = show::listed(&names, NAMES_MAX);
             let sites = if outcome == Outcome::Stops {
-                offline_sites(after, gaps)
+                offline_sites(before, after, gaps)
             } else {
                 String::new()
             };

@@ -1,7 +1,7 @@
 //! Derives what the visitors of each site see from the effects of one loss.
 //!
-//! A site suffers from its own service, and from each one that this service depends on. The module does not know to
-//! which hosts a site's public name leads.
+//! A site suffers from its own service, from the one that authenticates its requests, and from each one that these
+//! depend on. The module does not know to which hosts a site's public name leads.
 
 use std::{
     cmp::Reverse,
@@ -138,8 +138,8 @@ fn worse_backup(one: Option<SiteBackup>, other: Option<SiteBackup>) -> Option<Si
 
 /// The sites of the cluster. It serves all losses of one check.
 pub(super) struct Sites<'a> {
-    /// The services that have sites, each with their names.
-    served_by: BTreeMap<&'a str, (&'a Service, BTreeSet<String>)>,
+    /// The sites that each service serves, or whose requests it authenticates. Each has its name and its stack.
+    by_service: BTreeMap<&'a str, BTreeSet<(String, Option<&'a str>)>>,
     dependencies: Dependencies<'a>,
 }
 
@@ -148,16 +148,31 @@ impl<'a> Sites<'a> {
         state: &'a State,
         routed: impl Fn(ServiceId) -> Option<&'r RoutedService>,
     ) -> Self {
-        let mut served_by = BTreeMap::new();
+        let mut by_service: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for service in state.services() {
-            let is_wanted = !service.is_dormant() && service.spec.mode.replicas() != Some(0);
-            let names = routing::sites(service, routed(service.id));
-            if is_wanted && !names.is_empty() {
-                served_by.insert(service.spec.name.as_str(), (service, names));
+            if service.is_dormant() || service.spec.mode.replicas() == Some(0) {
+                continue;
+            }
+            let stack = owner(&service.spec.labels);
+            let routes = routed(service.id);
+            for name in routing::sites(service, routes) {
+                let sites = by_service.entry(service.spec.name.as_str()).or_default();
+                sites.insert((name, stack));
+            }
+            for rule in routes.into_iter().flat_map(|routes| &routes.rules) {
+                for authenticator in rule
+                    .authenticators()
+                    .filter_map(|(id, _)| state.service(id))
+                {
+                    let sites = by_service
+                        .entry(authenticator.spec.name.as_str())
+                        .or_default();
+                    sites.insert((rule.name(), stack));
+                }
             }
         }
         Self {
-            served_by,
+            by_service,
             dependencies: Dependencies::of(state),
         }
     }
@@ -165,15 +180,12 @@ impl<'a> Sites<'a> {
     /// Returns the name and the stack of each site that needs the service.
     pub(super) fn needing(&self, service: &str) -> BTreeSet<(&str, Option<&'a str>)> {
         let dependents = self.dependencies.dependents(service);
-        let of_dependents = dependents.iter().map(|name| self.served_by.get(*name));
-        let servers = of_dependents.chain([self.served_by.get(service)]).flatten();
-        let mut sites = BTreeSet::new();
-        for (server, names) in servers {
-            let server: &'a Service = server;
-            let stack = owner(&server.spec.labels);
-            sites.extend(names.iter().map(|name| (name.as_str(), stack)));
-        }
-        sites
+        let of_dependents = dependents.iter().map(|name| self.by_service.get(*name));
+        let sites = of_dependents
+            .chain([self.by_service.get(service)])
+            .flatten()
+            .flatten();
+        sites.map(|(name, stack)| (name.as_str(), *stack)).collect()
     }
 
     /// Returns what the services that run nowhere do to their sites, whichever host is lost.

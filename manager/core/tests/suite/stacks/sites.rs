@@ -109,6 +109,17 @@ fn a_site_is_only_interrupted_by_a_service_that_restarts() {
 }
 
 #[test]
+fn a_site_is_offline_without_the_service_that_authenticates_its_requests() {
+    let mut shop = empty();
+    let web = "web replicas=2 max-per-node=1 route=shop.test:80,forward-auth=http://db:9091/";
+    let file = StackFile::new(&["db pinned=data", web]);
+    assert_eq!(shop.deploy(&file), RevisionStatus::Deployed);
+    shop.run_for(Duration::from_secs(5));
+    let said = sentences(&shop.world, &loss_of_db(&shop)).join("\n");
+    assert!(said.starts_with("shop.test is offline"), "{said}");
+}
+
+#[test]
 fn an_accepted_stop_still_takes_the_site_offline() {
     let mut shop = shop("db pinned=data");
     let db = shop.service("db").clone();
