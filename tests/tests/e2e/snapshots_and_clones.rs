@@ -117,7 +117,7 @@ fn a_cloned_worker_runs_nothing_until_it_leaves_or_joins_as_a_new_node() {
     let copy = "find /var/lib/muster/engine/volumes/db -name row -o -name muster.json";
     assert_eq!(
         cluster.on(CLONE, copy),
-        "/var/lib/muster/engine/volumes/db/data/row"
+        "/var/lib/muster/engine/volumes/db/files/row"
     );
     assert_eq!(cluster.on(WORKER, SERVERS), server);
     assert_eq!(cluster.on(CLONE, SERVERS), "");
