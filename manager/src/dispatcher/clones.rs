@@ -67,18 +67,15 @@ pub(super) struct Applicant<'a> {
 }
 
 impl Applicant<'_> {
-    fn has_moved(&self, recorded: &str) -> bool {
-        !self.advertised.is_empty() && self.advertised != recorded
-    }
-
     /// Returns whether the host both advertises the recorded address and connects from it.
     fn is_at(&self, recorded: &str) -> bool {
+        let has_moved = !self.advertised.is_empty() && self.advertised != recorded;
         let recorded_ip = recorded
             .parse::<SocketAddr>()
             .ok()
             .map(|address| address.ip());
         let source = self.source.map(|ip| ip.to_canonical());
-        !self.has_moved(recorded) && source.is_some() && source == recorded_ip
+        !has_moved && source.is_some() && source == recorded_ip
     }
 }
 
@@ -103,9 +100,9 @@ pub(super) async fn check(dispatcher: &Dispatcher, applicant: Applicant<'_>) -> 
         HostVerdict::Unknown => {
             // One lost probe must not give the node to a clone while the original sends heartbeats.
             let is_in_use = has_live_session(&dispatcher.sessions, node, timing);
-            if is_in_use && applicant.has_moved(&recorded.address) {
+            if is_in_use && !applicant.is_at(&recorded.address) {
                 return Err(Status::unavailable(format!(
-                    "the node still has a session from {}; its new address counts once that one has ended",
+                    "the node at {} still has a session; one from another address begins once that has ended",
                     recorded.address
                 )));
             }
