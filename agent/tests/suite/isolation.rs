@@ -197,7 +197,7 @@ async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
     waits.task_id = task(3);
     manager.assign(waits);
     manager
-        .until_described(|description| description.engine_health.problem().is_some())
+        .until_described(|description| description.engine_unavailable.is_some())
         .await;
     shorten_lease(&manager, dir.path()).await;
     manager.follow(&manager);

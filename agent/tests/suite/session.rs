@@ -467,8 +467,8 @@ async fn crash_loop_costs_one_message_a_second_and_reports_every_exit() {
 
 fn is_hindered(description: &NodeDescription) -> bool {
     description
-        .engine_health
-        .problem()
+        .engine_unavailable
+        .as_ref()
         .is_some_and(|why| why.contains("is writable and has space left"))
 }
 
