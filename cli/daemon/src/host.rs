@@ -398,7 +398,7 @@ impl Host {
         let mut slot = self.member.lock().await;
         let Some(member) = slot.as_mut() else {
             bail!(
-                "this host is in no cluster; restore one from a backup with `muster restore`, or \
+                "this host is in no cluster; restore one from a backup with `muster restore FILE`, or \
                  start one with `muster init`"
             );
         };

@@ -116,7 +116,7 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
                 if name == DEFAULT || file.contexts.insert(name.clone(), stored).is_some() {
                     return Err(Error::Failed(format!(
                         "a context named {name} exists already; choose another name, or change it \
-                         with `muster context update CONTEXT`"
+                         with `muster context update CONTEXT ADDRESS`"
                     )));
                 }
                 Ok(())

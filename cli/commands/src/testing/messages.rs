@@ -19,8 +19,8 @@ use crate::{
 const PRODUCT: [&str; 4] = ["agent", "cli", "manager", "proto"];
 /// These crates know the typed command wherever they make a message.
 const CLIENTS: [&str; 3] = ["cli/commands/", "cli/dashboard/", "cli/demo/"];
-/// Stands for a value that is filled in at run time.
-const VALUE: char = '…';
+/// Stands for a value that is filled in at run time. It is a letter, because a word must begin with one.
+const VALUE: char = 'Ω';
 /// The words after which a quoted command is an instruction, and not only the name of a command.
 const INSTRUCTIONS: [&str; 6] = ["run", "Run", "with", "use", "see", "check"];
 

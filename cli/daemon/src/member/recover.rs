@@ -52,7 +52,7 @@ fn unprepared(why: RecoveryError) -> anyhow::Error {
     match why {
         RecoveryError::State(Rejection::NoCluster) => anyhow!(
             "this manager has not received the cluster's state from the others yet, so it has nothing to recover from; \
-             run the command on a manager that has it, or restore a backup with `muster restore` on a host in no \
+             run the command on a manager that has it, or restore a backup with `muster restore FILE` on a host in no \
              cluster"
         ),
         why => why.into(),

@@ -65,7 +65,7 @@ fn go_on(store: &Path) -> String {
     format!(
         "move the directories manager, member and agent out of {dir}; if the cluster has other \
          managers, run `muster node rm --force NODE` for this node on one of them and join again with \
-         a token; if this was the only one, restore a backup with `muster restore`, or create a \
+         a token; if this was the only one, restore a backup with `muster restore FILE`, or create a \
          new cluster with `muster init`"
     )
 }

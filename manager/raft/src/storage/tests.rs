@@ -39,10 +39,10 @@ type Entry = openraft::Entry<TypeConfig>;
 const SEGMENT: &str = "log/00000000000000000001.log";
 
 /// Advice to the user about a lost store.
-const GO_ON: &str = "move the directories manager, member and agent out of DATA; if the cluster has \
-                     other managers, run `muster node rm --force NODE` for this node on one of them and \
-                     join again with a token; if this was the only one, restore a backup with \
-                     `muster restore`, or create a new cluster with `muster init`";
+const GO_ON: &str = "move the directories manager, member and agent out of DATA; if the cluster has other \
+     managers, run `muster node rm --force NODE` for this node on one of them and join again with a token; \
+     if this was the only one, restore a backup with `muster restore FILE`, or create a new cluster with \
+     `muster init`";
 
 fn disk() -> Arc<dyn Disk> {
     Arc::new(HostDisk)

@@ -26,8 +26,8 @@ const ADVERTISED: Equivalent = Missing(
 );
 const ONE_SUBNET: Equivalent = Missing("a network has one IPv4 subnet; leave it out");
 const PROJECTS: Equivalent = Missing(
-    "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; `muster stack --help` \
-     lists the others",
+    "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp, and `muster stack` has \
+     the others",
 );
 const GRACE_PERIOD: Equivalent = Missing(
     "a replaced task gets its stop_grace_period; set that in the Compose file, or run `muster stop -t N` first",

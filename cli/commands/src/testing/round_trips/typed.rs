@@ -36,8 +36,8 @@ fn a_tip_names_the_equivalent_of_dockers_command_or_flag() {
         ("ca --rotate", "use `muster ca rotate`"),
         (
             "compose watch",
-            "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp; \
-             `muster stack --help` lists the others",
+            "muster has Compose's up, down, ps, logs, exec, run, restart, stop, start and cp, and \
+             `muster stack` has the others",
         ),
         ("compose pull", "use `muster up --pull always`"),
         (
