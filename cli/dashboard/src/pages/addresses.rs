@@ -85,6 +85,10 @@ impl<'a> Address<'a> {
         }
     }
 
+    pub(super) fn suffers_from(self, problem: &Problem) -> bool {
+        self.state(std::slice::from_ref(problem)) != SiteState::Serving
+    }
+
     pub(super) fn render(self, view: &View<'_>) -> Markup {
         match self {
             Self::Route(route) => match url(view, route) {

@@ -22,7 +22,7 @@ const SHOWN_MAX: usize = 10;
 /// One line of a card: steps that the user can take, in their order.
 #[derive(Debug)]
 struct WayOut<'a> {
-    /// The subject of the steps, if that is not the root's.
+    /// The subject of the steps, unless the card has only one.
     subject: Option<&'a ProblemSubject>,
     text: String,
     repair: Option<Repair>,
@@ -114,7 +114,13 @@ fn card(view: &View<'_>, incident: &Incident<'_>, shown_max: usize) -> Markup {
     let steps_of_effects = effects
         .iter()
         .filter_map(|(problem, _, next_step)| Some((&problem.subject, next_step.clone()?)));
-    let ways = ways_out(root_step.as_ref(), steps_of_effects);
+    let mut ways = ways_out(root_step.as_ref(), steps_of_effects);
+    // Below the line of a volume, "give it up" would seem to be about that volume.
+    if !effects.is_empty() {
+        for way in &mut ways {
+            way.subject = way.subject.or(Some(&root.subject));
+        }
+    }
     // The headline says all that is known about a node that is down.
     let is_node_down = root.cause == ProblemCause::NodeDown;
     let has_headline = is_node_down || incident.needs_headline();

@@ -157,10 +157,13 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
         [] => html! {
             @let usage = chart::usage(view, &[summary], "");
             @let loaded = RoutesAndVolumes::load(view);
-            (incidents::cards(view, &concerns))
+            @let addresses = loaded.addresses_of(summary);
+            (incidents::cards(view, |problem| {
+                concerns(problem) || addresses.iter().any(|address| address.suffers_from(problem))
+            }))
             @if is_failing { (tasks::evidence(view, summary)) }
             @if has_problem { (logs(true)) }
-            (applications::addresses_section(view, &loaded.addresses_of(summary), &[summary]))
+            (applications::addresses_section(view, &addresses, &[summary]))
             @if summary.has_schedule { (jobs::runs(view, summary)) }
             @if let Some(service) = service.get() { (rollout(view, service, summary)) (later_change(service)) }
             (tasks::list(view, summary))

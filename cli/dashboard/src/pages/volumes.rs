@@ -17,7 +17,7 @@ use muster_proto::v1::{
     volume::State,
     volume_operation::{Kind, Step},
 };
-use muster_types::problem::SubjectKind;
+use muster_types::problem::{Problem, SubjectKind};
 
 use super::incidents;
 use crate::{
@@ -191,9 +191,14 @@ fn outcome_tone(succeeded_at: Option<u64>, error: &str, is_overdue: bool) -> Ton
     }
 }
 
+fn is_node_lost(volume: &v1::Volume) -> bool {
+    matches!(volume.state(), State::NodeDown | State::NodeRemoved)
+}
+
 /// Renders the button that starts a backup. Only a pinned volume can be backed up, and only such a volume has an id.
 fn backup_button(view: &View<'_>, volume: &v1::Volume) -> Markup {
-    html! { @if !volume.id.is_empty() { (button(view, ActionKind::BackUp, &volume.name, 0)) } }
+    let can_back_up = !volume.id.is_empty() && !is_node_lost(volume);
+    html! { @if can_back_up { (button(view, ActionKind::BackUp, &volume.name, 0)) } }
 }
 
 /// Renders the button that promotes the standby copy, if the volume's node is lost.
@@ -308,10 +313,16 @@ pub(super) fn detail(view: &View<'_>, name: &str) -> Option<Markup> {
     };
     Some(html! {
         (parts::header(name, Some(state(volume)), "Volume", actions))
-        (incidents::cards(view, is_about(SubjectKind::Volume, name)))
+        (incidents::cards(view, |problem| concerns_volume(problem, volume)))
         (parts::section("Details", "", facts))
         (stored_backups(view, name, &backup_status))
     })
+}
+
+/// A lost volume with a standby copy has no problem of its own, so the problems of its node count then.
+fn concerns_volume(problem: &Problem, volume: &v1::Volume) -> bool {
+    let is_of_node = is_about(SubjectKind::Node, &volume.node_name)(problem);
+    is_about(SubjectKind::Volume, &volume.name)(problem) || (is_of_node && is_node_lost(volume))
 }
 
 fn volume_facts(
