@@ -30,7 +30,7 @@ volumes:
     volumes::warn(&stack, &mut findings);
     expect![[r#"
         compose.yml:7:3: warning: services.unnamed.volumes: the data in /uploads is lost with each task, because its volume has no name; name one if the data matters
-        compose.yml:8:3: warning: services.several.deploy.replicas: several of its tasks would write to shop_each; keep one replica, mount it read-only, or give each its own data with {{.Task.Slot}} in the mount's source, or with the scope node and --replicas-max-per-node 1; if the program can share its data, give the service the label muster.shares_data=true, in a Compose file under deploy.labels
+        compose.yml:8:3: warning: services.several.deploy.replicas: several of its tasks would write to shop_each; keep one replica, mount it read-only, or give each its own data with {{.Task.Slot}} in the mount's source, or with the scope node and --replicas-max-per-node 1 (deploy.placement.max_replicas_per_node in the Compose file); if the program can share its data, give the service the label muster.shares_data=true, in a Compose file under deploy.labels
         compose.yml:9:3: warning: services.both.deploy.update_config.order: with start-first, its old and its new task would both write to shop_files; remove that order, or mount it read-only; if the program can share its data, give the service the label muster.shares_data=true, in a Compose file under deploy.labels
         compose.yml:15:29: error: volumes.wrong.x-muster.scope: "host" is not a scope; write cluster for one pinned volume, node for one on each node, or shared for storage of all nodes
         compose.yml:16:25: error: volumes.misspelt.x-muster.scop: there is no such key; did you mean scope?"#]].assert_eq(&shown(&findings));

@@ -219,7 +219,7 @@ fn each_method_lists_its_allowed_callers() {
         Membership/DetachContainer: new worker, new manager, worker, demoted, manager
         Membership/Join: nobody, manager
         Membership/NoteClone: new worker, new manager, worker, demoted, manager
-        Membership/Renew: expired, new worker, new manager, worker, demoted, manager
+        Membership/Renew: expired, not yet valid, new worker, new manager, worker, demoted, manager
         NodeContainers/CleanUp: new manager, demoted, manager
         NodeContainers/Exec: new manager, demoted, manager
         NodeContainers/ListMounts: new manager, demoted, manager
@@ -352,10 +352,10 @@ fn denied_callers_get_the_reason() {
     });
     expect![[r#"
         Unimplemented: this muster does not know the call; run the same version on all nodes
-        Unauthenticated: the call carries no certificate and is for members of the cluster; join this host with `muster join`
+        Unauthenticated: the call carries no certificate and is for members of the cluster; join this host with `muster join --token TOKEN HOST:PORT`
         Unauthenticated: the certificate that was shown is not of this cluster's CA; run `muster leave --force` on its node and join it again
-        Unauthenticated: the certificate that was shown expired too long ago to be renewed; run `muster leave --force` on its node and join it again
-        Unauthenticated: the certificate that was shown is not valid yet by this manager's clock; set the clocks of both hosts
+        Unauthenticated: the certificate that was shown expired too long ago to be renewed; if `date` is right on the hosts, run `muster leave --force` on its node and join it again
+        Unauthenticated: the certificate that was shown is not valid yet by the clock of the node that was called; compare `date` on both hosts and correct the wrong one, because a node with a right clock renews its certificate by itself
         Unauthenticated: the certificate of node 0000000000000000000000001 has expired; its daemon renews it by itself, so try again in a moment
         PermissionDenied: node 0000000000000000000000001 was removed from this cluster; run `muster leave --force` there and join it again
         Unavailable: this manager does not know node 0000000000000000000000001 yet; try again in a moment

@@ -264,8 +264,8 @@ fn values_that_slipped() {
     check_create(
         "--name web -p 8080:8000,9090:9000 app:1",
         expect![[r#"
-        exit code 2: error: invalid value '8080:8000,9090:9000' for '--publish <PORT>': invalid port "8080:8000,9090:9000": it holds several ports, and each needs a --publish of its own; write it like 8000:80, 80, 8000-8002:80-82 or published=8000,target=80,mode=host,protocol=tcp
-    "#]],
+            exit code 2: error: invalid value '8080:8000,9090:9000' for '--publish <PORT>': invalid port "8080:8000,9090:9000": it holds several ports, and each needs a flag or an entry of its own; write it like 8000:80, 80, 8000-8002:80-82 or published=8000,target=80,mode=host,protocol=tcp
+        "#]],
     );
     check_create(
         "--name web https://docker.io/library/app:1",

@@ -65,8 +65,8 @@ fn flags_without_a_meaning_for_jobs_are_rejected() {
     }
     expect![[r#"
         --replicas has no meaning with one task on each node; leave out --replicas or --mode
-        --max-concurrent is only for replicated jobs, and web is none; leave it out, or create the service with --mode replicated-job
-        --max-concurrent is only for replicated jobs, and web is none; leave it out, or create the service with --mode replicated-job
+        --max-concurrent is only for replicated jobs, and web is none; leave it out, or create a job with `muster service create --mode replicated-job IMAGE`
+        --max-concurrent is only for replicated jobs, and web is none; leave it out, or create a job with `muster service create --mode replicated-job IMAGE`
         a job cannot have the restart condition any, because its tasks run to completion; use on-failure or none
         web is a job, which has no rollouts: a change runs all its tasks again; leave out --update-…
         web is a job, which has no rollouts: a change runs all its tasks again; leave out --rollback-…

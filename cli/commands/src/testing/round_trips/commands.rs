@@ -71,16 +71,16 @@ fn commands_that_cannot_run_are_rejected() {
         (
             "exec web.3 true",
             expect![[r#"
-            stderr: muster: task web.3 does not run; `muster service ps` shows why
-            exit code 1
-        "#]],
+                stderr: muster: task web.3 does not run; `muster service ps SERVICE` shows why
+                exit code 1
+            "#]],
         ),
         (
             "exec agent true",
             expect![[r#"
-            stderr: muster: no task of agent runs; `muster service ps` shows why
-            exit code 1
-        "#]],
+                stderr: muster: no task of agent runs; `muster service ps SERVICE` shows why
+                exit code 1
+            "#]],
         ),
         (
             "exec db true",

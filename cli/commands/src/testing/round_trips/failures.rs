@@ -86,7 +86,7 @@ fn evidence_of_failed_tasks_is_shown() {
 
             web.3 (task a7gone000000, 3 minutes ago): killed: out of memory (limit 64 MiB)
               exit code 137
-              ran out of memory; raise --limit-memory
+              ran out of memory; raise --limit-memory, or deploy.resources.limits.memory in the Compose file
               last output:
                 | listening
                 | loading
@@ -161,7 +161,7 @@ fn evidence_of_failed_tasks_is_shown() {
                                 | listening
                                 | no database
          Failed:            slot 3: killed: out of memory (limit 64 MiB) (exit code 137)
-                              ran out of memory; raise --limit-memory
+                              ran out of memory; raise --limit-memory, or deploy.resources.limits.memory in the Compose file
                               last output:
                                 | listening
                                 | loading

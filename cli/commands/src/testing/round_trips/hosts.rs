@@ -123,7 +123,7 @@ fn a_host_in_no_cluster() {
     let ran = run(DaemonState::default(), "node inspect self");
     expect![[r#"
         []
-        stderr: muster: this host is in no cluster; start one with `muster init`, or join one with `muster join`
+        stderr: muster: the daemon's host is in no cluster, so there is no node self; `muster info` shows its state
         exit code 1
     "#]]
     .assert_eq(&shown(&ran));

@@ -230,7 +230,7 @@ fn networks_that_cannot_be_are_not_sent() {
         error: invalid value 'local' for '--scope <SCOPE>': every network spans the whole cluster; leave it out
         error: invalid value '10.9.0.5/24' for '--subnet <SUBNET>': it does not begin with the first address of the subnet; write 10.9.0.0/24
         error: invalid value 'fd00::/64' for '--subnet <SUBNET>': networks have IPv4 addresses only; write it like 10.9.0.0/24
-        muster: a gateway or a range of addresses needs a subnet; add one, like --subnet 10.9.0.0/24
+        muster: a gateway or a range of addresses needs a subnet; add one, like --subnet 10.9.0.0/24, or ipam in the Compose file
         muster: 10.8.0.1 is not an address for a host in 10.9.0.0/24; choose one between the first and the last address, or leave it out
         error: invalid value 'encrypted=maybe' for '--opt <OPTION>': it is neither true nor false; write true or false
         error: invalid value 'mtu' for '--opt <OPTION>': mtu has no value; write it like mtu=1400
@@ -535,7 +535,7 @@ fn dockers_flag_for_a_hosts_name_is_read_by_its_value() {
     }
     let ran = run(world(), "service update --host db:10.0.0.5 web");
     expect![[r#"
-        stderr: error: invalid value 'db:10.0.0.5' for '--host <ADDRESS>': --host is the daemon's socket here; add names to /etc/hosts with `muster service create --add-host` or `muster service update --host-add`
+        stderr: error: invalid value 'db:10.0.0.5' for '--host <ADDRESS>': --host is the daemon's socket here; add names to /etc/hosts with `muster service create --add-host NAME:ADDRESS IMAGE`, `muster service update --host-add NAME:ADDRESS SERVICE`, or extra_hosts in the Compose file
         stderr: 
         stderr: For more information, try '--help'.
         exit code 2

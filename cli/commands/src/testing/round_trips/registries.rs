@@ -180,9 +180,9 @@ fn credentials_are_listed_and_removed() {
         &home(),
         line,
         expect![[r#"
-        {"Server":"ghcr.io","User":"<token>","CreatedAt":"2 hours ago"}
-        exit code 0
-    "#]],
+            {"Server":"ghcr.io","User":"<token>","CreatedAt":"2 hours ago","CreatedAtTime":"2026-11-21T22:00:00.000Z"}
+            exit code 0
+        "#]],
     );
     let ran = check(
         &home(),

@@ -49,14 +49,14 @@ fn lists_of_services() {
     check(
         "service ls --filter name=web --format json",
         expect![[r#"
-            {"ID":"sweb00000000","Name":"web","Mode":"replicated","Replicas":"2/3","Image":"myapp:1.0.0","Ports":"*:8000->8000/tcp","Labels":"team=shop","UpdateStatus":"","ClosedPorts":"","Note":""}
+            {"ID":"sweb00000000","Name":"web","Mode":"replicated","Replicas":"2/3","Image":"myapp:1.0.0","Ports":"*:8000->8000/tcp","Labels":"team=shop","UpdateStatus":"","ClosedPorts":"","Note":"","ReplicasRunningNumber":2,"ReplicasDesiredNumber":3,"ReplicasCompletedNumber":null}
             exit code 0
         "#]],
     );
     check(
         "service ls --format '{{.Size}}'",
         expect![[r#"
-            stderr: muster: --format: there is no field .Size; the fields are ID, Name, Mode, Replicas, Image, Ports, Labels, UpdateStatus, ClosedPorts, Note
+            stderr: muster: --format: there is no field .Size; the fields are ID, Name, Mode, Replicas, Image, Ports, Labels, UpdateStatus, ClosedPorts, Note, ReplicasRunningNumber, ReplicasDesiredNumber, ReplicasCompletedNumber
             exit code 2
         "#]],
     );
@@ -572,7 +572,7 @@ fn paused_rollouts_and_closed_ports_are_noted() {
         node_name: "host5".to_owned(),
     }];
     expect![[r#"
-        {"ID":"sa0000000000","Name":"a","Mode":"replicated","Replicas":"2/3","Image":"myapp:2","Ports":"","Labels":"","UpdateStatus":"paused","ClosedPorts":"host5:8123/tcp","Note":"update waits for promotion; port 8123 closed on host5"}
+        {"ID":"sa0000000000","Name":"a","Mode":"replicated","Replicas":"2/3","Image":"myapp:2","Ports":"","Labels":"","UpdateStatus":"paused","ClosedPorts":"host5:8123/tcp","Note":"update waits for promotion; port 8123 closed on host5","ReplicasRunningNumber":2,"ReplicasDesiredNumber":3,"ReplicasCompletedNumber":null}
         exit code 0
     "#]]
     .assert_eq(&shown(&run(world.clone(), "service ls --format json")));

@@ -98,23 +98,23 @@ fn each_problem_has_its_reason_and_next_step() {
     ];
     expect![[r#"
         node host2: it has not renewed its certificate, which is valid until 2026-11-22T00:00:00.000Z
-          -> run `muster doctor` on host2
+          -> run `muster info` on host2, then fix what it shows
         stack shop: the deployment of revision 7 failed: shop_web failed
-          -> read `muster stack history shop`, then fix the cause and deploy again, or run `muster stack rollback shop`
+          -> read `muster stack history shop`, then fix the cause and deploy again; or run `muster stack rollback shop`
         stack shop: revision 7 failed and was rolled back: shop_web failed
-          -> read `muster stack history shop`, then fix the cause and deploy again, or accept the rollback with `muster stack rollback shop`
+          -> read `muster stack history shop`, then fix the cause and deploy again; or accept the rollback with `muster stack rollback shop`
         stack shop: the rollback of revision 7 failed: shop_web failed
-          -> read `muster stack history shop`, then fix the cause and deploy again, or repeat `muster stack rollback shop`
+          -> read `muster stack history shop`, then fix the cause and deploy again; or repeat `muster stack rollback shop`
         service dns: port 53/udp is closed on host1: another process uses it and gets the requests
-          -> free the port there, or publish another one with `muster service update dns`
+          -> find that process with `ss -lnpu 'sport = :53'` on host1, then free the port there; or publish another one with `muster service update --publish-rm TARGET --publish-add PORT:TARGET dns`
         service shop_web (since 5 minutes ago): shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J
-          -> read `muster service logs shop_web`
+          -> read `muster service logs shop_web`, then fix the cause
         6 problems
         the cluster survives the loss of any node
         exit code 1
     "#]].assert_eq(&shown(&run(with(&problems), "status")));
     expect![[r#"
-        {"Kind":"crash-loop","SubjectKind":"service","Subject":"shop_web","Stack":"shop","Since":"2026-11-21T23:55:00.000Z","Reason":"shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J","NextStep":"read `muster service logs shop_web`","Affected":"shop_web.1,shop_web.2,shop_web.3,shop_web.4,shop_web.5,shop_web.6","ID":"tasks/service/shop_web","CausedBy":"","Offline":""}
+        {"Kind":"crash-loop","SubjectKind":"service","Subject":"shop_web","Stack":"shop","Since":"2026-11-21T23:55:00.000Z","Reason":"shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J","NextStep":"read `muster service logs shop_web`, then fix the cause","Affected":"shop_web.1,shop_web.2,shop_web.3,shop_web.4,shop_web.5,shop_web.6","ID":"tasks/service/shop_web","CausedBy":"","Offline":"","Impaired":"","Steps":[[{"action":"read","text":"read `muster service logs shop_web`","command":["muster","service","logs","shop_web"],"placeholders":[],"on":"client"},{"action":"outside","text":"fix the cause"}]]}
         exit code 1
     "#]].assert_eq(&shown(&run(with(&[crash_loop()]), "status --format json")));
 }
@@ -151,7 +151,7 @@ fn the_local_daemon_reports_what_no_leader_can() {
     member.trouble = Some("the managers have no leader".to_owned());
     locked.membership.as_mut().unwrap().locked = true;
     expect![[r#"
-        {"Kind":"no-leader","SubjectKind":"cluster","Subject":"","Stack":"","Since":"","Reason":"the managers have no leader","NextStep":"run `muster doctor` on each manager","Affected":"","ID":"no-leader/cluster/","CausedBy":"","Offline":""}
+        {"Kind":"no-leader","SubjectKind":"cluster","Subject":"","Stack":"","Since":"","Reason":"the managers have no leader","NextStep":"start the managers that are down; or run `muster doctor` on each manager, then fix what it finds","Affected":"","ID":"no-leader/cluster/","CausedBy":"","Offline":"","Impaired":"","Steps":[[{"action":"outside","text":"start the managers that are down"}],[{"action":"read","text":"run `muster doctor` on each manager","command":["muster","doctor"],"placeholders":[],"on":"each-manager"},{"action":"outside","text":"fix what it finds"}]]}
         exit code 1
     "#]].assert_eq(&shown(&run(leaderless, "status --format json")));
     expect![[r#"
@@ -178,7 +178,7 @@ fn a_problem_of_a_newer_leader_is_shown() {
     newer.problems.problems[0].kind = 9_999;
     expect![[r#"
         service shop_web (since 5 minutes ago): it has a problem that this version of muster does not know
-          -> run `muster status` on the leader, which has a newer version
+          -> run `muster status` on the leader to see what its newer version says
         1 problem
         the cluster survives the loss of any node
         exit code 1

@@ -118,7 +118,7 @@ fn an_update_that_is_rolled_back_fails_with_its_evidence() {
         stderr: muster: service web: rollback_completed for a reason
         stderr:   web.1 (task a90000000000): unhealthy: HTTP 503
         stderr:     exit code 137
-        stderr:     ran out of memory; raise --limit-memory
+        stderr:     ran out of memory; raise --limit-memory, or deploy.resources.limits.memory in the Compose file
         stderr:     last output:
         stderr:       | listening
         stderr:       | cannot reach db
