@@ -326,7 +326,10 @@ fn an_interface_that_is_too_small_for_the_packets_is_reported() {
     let [warning] = &applied.warnings[..] else {
         panic!("{applied:?}");
     };
-    assert!(warning.ends_with(&format!("mtu={}", MTU - 40)), "{warning}");
+    assert!(
+        warning.contains(&format!("--opt mtu={},", MTU - 40)),
+        "{warning}"
+    );
 }
 
 /// The host's own network must not be cut off by a container network.
