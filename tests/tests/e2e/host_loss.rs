@@ -96,7 +96,7 @@ const FILE: &str = "
 x-app: &app {image: 'app:1', restart: always, deploy: {update_config: {monitor: 1ms}}}
 services:
   web: {<<: *app, depends_on: {migrate: {condition: service_completed_successfully}}}
-  www: {<<: *app, depends_on: [web], x-muster: {routes: ['shop.test:80']}}
+  www: {<<: *app, depends_on: [web]}
   migrate: {image: 'app:1', command: 'sleep 0', depends_on: [db], deploy: {mode: replicated-job}}
   db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
 volumes: {db: }
@@ -107,7 +107,11 @@ fn the_check_names_each_gap_until_it_is_closed() {
     require!(busybox::present());
     let laptop = Laptop::new(binary(), &engine::real(), 3);
     laptop.load_busybox(&["app:1", "rare:1"]);
-    laptop.write("compose.yml", FILE);
+    let with_route = "depends_on: [web], x-muster: {routes: ['shop.test:80']}";
+    laptop.write(
+        "compose.yml",
+        &FILE.replace("depends_on: [web]", with_route),
+    );
     laptop.add_token("other", "--role viewer --stack other");
     let said = laptop.ok("admin cluster update --backups optional; admin up -p shop 2>&1");
     assert!(
@@ -154,10 +158,9 @@ fn the_check_names_each_gap_until_it_is_closed() {
             && said.contains("restart elsewhere: shop_web"),
         "{said}"
     );
-    let verdict = laptop.ok("{ admin status || true; } | tail -1");
-    assert!(
-        verdict.contains("shop.test is offline until the host returns, as may_stop allows"),
-        "{verdict}"
+    laptop.until(
+        "{ admin status || true; } | tail -1 >said
+        grep 'shop.test is offline until the host returns, as may_stop allows' said || ! cat said",
     );
 
     laptop.ok("admin backup-store rm --accept fewer-backups local

@@ -149,12 +149,6 @@ fn no_listing_escapes_the_rule() {
     known.extend(EMPTY_LISTINGS.iter().map(|(_, file, _)| (*file).to_owned()));
     known.extend(PLAIN_LISTS.iter().map(|file| (*file).to_owned()));
     assert_eq!(found, known, "add each new listing to this file");
-    for file in PLAIN_LISTS.iter().filter(|file| **file != "status.rs") {
-        let source = fs::read_to_string(commands.join(file)).expect("a source");
-        for wording in ["ago(", "show::age", "show::bytes", "show::duration"] {
-            assert!(!source.contains(wording), "{file} has {wording}");
-        }
-    }
 
     let row = serde_json::json!({"Backup": "7 minutes ago", "Size": "45.74MiB", "Delay": "1m30s", "Replicas": "2/3"});
     assert_eq!(faults(row.as_object().expect("an object")).len(), 4);

@@ -1,10 +1,20 @@
-//! Finds out which services need which, from `depends_on` in the deployed releases of the stacks.
+//! Finds out which services need which, from `depends_on` in the current releases of the stacks.
 //!
 //! Problems and the check of a host's loss use it to name the sites that suffer from a stopped service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_types::stack::{RevisionStatus, Stack, StackRevision};
+
 use crate::state::State;
+
+/// A deployment in progress counts, because the simulated state of a plan ends with one.
+fn current_revision(stack: &Stack) -> Option<&StackRevision> {
+    let deploying = stack
+        .latest()
+        .filter(|latest| latest.status == RevisionStatus::Deploying);
+    deploying.or_else(|| stack.last_deployed())
+}
 
 #[derive(Debug, Default)]
 pub struct Dependencies<'a> {
@@ -19,7 +29,7 @@ impl<'a> Dependencies<'a> {
     #[must_use]
     pub fn of(state: &'a State) -> Self {
         let mut all = Self::default();
-        for revision in state.stacks().filter_map(|stack| stack.last_deployed()) {
+        for revision in state.stacks().filter_map(current_revision) {
             for (name, service) in &revision.release.services {
                 if service.spec.mode.is_job() {
                     all.jobs.insert(name.as_str());

@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
-    cluster::{
-        host_loss::{self, HostLoss, LossQuery},
-        liveness::ClusterView,
-    },
+    cluster::host_loss::{self, HostLoss, LossQuery},
     command::{Command, VolumeCommand},
     routing,
 };
@@ -30,15 +27,11 @@ fn empty() -> StackWorld {
     shop
 }
 
-fn deploy(shop: &mut StackWorld, db: &str) {
+fn shop(db: &str) -> StackWorld {
+    let mut shop = empty();
     let file = StackFile::new(&[db, MIGRATE, WEB]);
     assert_eq!(shop.deploy(&file), RevisionStatus::Deployed);
     shop.run_for(Duration::from_secs(5));
-}
-
-fn shop(db: &str) -> StackWorld {
-    let mut shop = empty();
-    deploy(&mut shop, db);
     shop
 }
 
@@ -178,15 +171,11 @@ fn the_advice_for_a_stack_names_keys_and_silences_nothing() {
 #[test]
 fn a_plan_names_the_site_that_a_loss_would_take_offline() {
     let mut shop = empty();
-    let state = &shop.world.state.clone();
-    deploy(&mut shop, "db pinned=data");
+    let file = StackFile::new(&["db pinned=data", MIGRATE, WEB]);
+    let after = shop.plan(&file).expect("a plan").result.expect("a state");
     let world = &shop.world;
-    let before = ClusterView {
-        state,
-        ..view(world)
-    };
     assert_eq!(
-        host_loss::warnings(before, &world.state, query(world).voters),
+        host_loss::warnings(view(world), &after, query(world).voters),
         [
             "the loss of one node would then stop service db, and take shop.test offline; `muster cluster check` \
           shows why"
