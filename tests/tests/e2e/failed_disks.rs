@@ -52,13 +52,13 @@ fn a_node_whose_disk_turns_read_only_gets_no_work_and_gives_its_data_away() {
 
     cluster.sh("mkdir ../store; muster backup-store add nas $PWD/../store");
     cluster.sh("muster volume backup --method snapshot db");
+    cluster.rejected("muster volume backup --method stop db", "--method live");
     cluster.sh("muster volume backup --method live db");
     // Whether Docker Engine runs a command without its disk is up to that engine.
     if cluster.machines[WORKER].software() == Software::Embedded {
         assert_eq!(cluster.sh("muster exec db cat /data/row"), "kept");
         cluster.sh("muster volume backup --method command --command 'cat /data/row' db");
     }
-    cluster.rejected("muster volume backup --method stop db", "--method live");
     // The guard stops `web` if it cannot learn that the lease is renewed.
     cluster.on(WORKER, "sleep 12");
     assert_eq!(cluster.on(WORKER, SERVERS), servers);
