@@ -170,8 +170,24 @@ fn is_part_of_deployment(state: &State, problem: &Problem) -> bool {
     matches!(problem.cause, ProblemCause::RolledBack { .. })
         && stack.and_then(Stack::latest).is_some_and(|latest| {
             let failed = latest.failed_step().map(|failure| &failure.name);
-            failed == Some(&problem.subject.name) || problem.since <= Some(latest.created_at)
+            failed == Some(&problem.subject.name)
+                || problem.since <= Some(latest.created_at)
+                || stack
+                    .is_some_and(|stack| has_resumed_rollback(state, stack, &problem.subject.name))
         })
+}
+
+/// Returns whether the stack's latest revision has finished a rollback of the service that had failed before. A resumed
+/// rollout begins anew, without its failures.
+fn has_resumed_rollback(state: &State, stack: &Stack, service: &str) -> bool {
+    let [.., before, _latest] = stack.revisions.as_slice() else {
+        return false;
+    };
+    let rollout = state
+        .service_named(service)
+        .and_then(|service| service.rollout.as_ref());
+    before.status == RevisionStatus::RollbackFailed
+        && rollout.is_some_and(|rollout| rollout.failures.is_empty())
 }
 
 fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Problem> {
