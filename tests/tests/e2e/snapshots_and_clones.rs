@@ -22,6 +22,7 @@ const SERVERS: &str = "pgrep -f '^httpd -f' || true";
 fn cluster_with_service(machine_count: usize) -> MachineCluster {
     let cluster = MachineCluster::boot(Path::new(binary()), machine_count, Disk::Image);
     cluster.join(WORKER, "worker");
+    cluster.sh("muster cluster update --backups optional");
     ledger::push_busybox(&cluster);
     cluster.sh(
         "muster service create --name db --constraint node.role==worker --update-monitor 0s -p 8000:80 \
