@@ -9,8 +9,7 @@ use std::{
 };
 
 use muster_types::{
-    id::ServiceId, route::table::RoutedService, service::Service, show, stack::owner,
-    time::Timestamp,
+    id::ServiceId, route::table::RoutedService, show, stack::owner, time::Timestamp,
 };
 
 use super::{LossCause, LossEffect, LossSubject, Outcome, StandbyLoss, services};
