@@ -340,12 +340,14 @@ impl VolumeDirectory {
     }
 
     /// Records that a later generation exists, if the data has this marker. No claim of it succeeds afterwards.
-    /// `was_away` is true if this node had no session when that generation began.
+    /// `was_away` is true if this node had no session when that generation began. `moved_at` is the time at which a
+    /// move took this data. It stands in for the record of the last pass, which a full or read-only disk does not take.
     pub(super) fn supersede(
         &self,
         marker: Marker,
         successor: String,
         was_away: bool,
+        moved_at: Option<u64>,
     ) -> io::Result<()> {
         let Some(file) = self.marker_file()? else {
             return Ok(());
@@ -356,7 +358,7 @@ impl VolumeDirectory {
         if was_away
             && file.successor.is_none()
             && !host_files::is_empty(&self.data).unwrap_or(false)
-            && self.may_have_late_writes(marker)
+            && self.may_have_changed_since(file.copied_at.or(moved_at))
         {
             self.record_missed_writes()?;
         }

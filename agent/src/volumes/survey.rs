@@ -146,6 +146,7 @@ impl Volumes {
             marker,
             successor,
             was_away,
+            moved_at,
         }: Supersession,
     ) -> Result<()> {
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
@@ -157,7 +158,7 @@ impl Volumes {
         };
         let written = blocking(move || {
             let _claiming = claiming;
-            directory.supersede(marker, successor, was_away)
+            directory.supersede(marker, successor, was_away, moved_at)
         });
         written.await?.map_err(|error| disk_error(&error))
     }

@@ -246,7 +246,7 @@ fn the_source_of_a_move_expires_only_if_it_is_known_to_be_unchanged() {
                 "write" => change_later(&data.join("rows")),
                 "claim" => directory.claim(&claim, false).expect("claimed"),
                 _ => directory
-                    .supersede(claim.marker, "host2".to_owned(), false)
+                    .supersede(claim.marker, "host2".to_owned(), false, None)
                     .expect("recorded"),
             }
         }
@@ -266,6 +266,8 @@ fn a_copy_has_missed_writes_only_if_its_host_was_away_and_no_move_has_them() {
         ("present away", false),
         ("pass away", false),
         ("pass write away", true),
+        ("write move away", false),
+        ("move write away", true),
         ("empty away", false),
         ("away reset", true),
         ("away adopt", false),
@@ -274,11 +276,17 @@ fn a_copy_has_missed_writes_only_if_its_host_was_away_and_no_move_has_them() {
     ] {
         let (_scratch, data, directory) = used();
         let marker = claim(1, ExpectedContent::Marked).marker;
+        let mut moved_at = None;
         for step in steps.split(' ') {
             match step {
                 "pass" => directory
                     .record_last_pass(SystemTime::now())
                     .expect("recorded"),
+                // The disk has taken no record of this move.
+                "move" => {
+                    let now = UNIX_EPOCH.elapsed().expect("a time");
+                    moved_at = u64::try_from(now.as_millis()).ok();
+                }
                 "write" => change_later(&data.join("rows")),
                 "empty" => fs::remove_file(data.join("rows")).expect("removed"),
                 "reset" => directory
@@ -290,7 +298,7 @@ fn a_copy_has_missed_writes_only_if_its_host_was_away_and_no_move_has_them() {
                 "export" => directory.dismiss_missed_writes(&data),
                 "delete" => delete_former(&directory),
                 _ => directory
-                    .supersede(marker, "host2".to_owned(), step == "away")
+                    .supersede(marker, "host2".to_owned(), step == "away", moved_at)
                     .expect("recorded"),
             }
         }
@@ -403,11 +411,11 @@ fn a_superseded_copy_is_mounted_only_as_a_new_generation() {
     let (_scratch, data, directory) = used();
     let [first, second] = [1, 2].map(|generation| claim(generation, ExpectedContent::Existing));
     directory
-        .supersede(second.marker, "host2".to_owned(), false)
+        .supersede(second.marker, "host2".to_owned(), false, None)
         .expect("no change");
     directory.claim(&first, false).expect("claimed");
     directory
-        .supersede(first.marker, "host2".to_owned(), false)
+        .supersede(first.marker, "host2".to_owned(), false, None)
         .expect("written");
     assert!(matches!(
         directory.claim(&first, false),
@@ -550,6 +558,7 @@ fn files_that_were_written_to_a_superseded_path_are_not_the_volumes() {
             claim(1, ExpectedContent::Marked).marker,
             "host2".to_owned(),
             false,
+            None,
         )
         .expect("recorded");
     let upload = directory.upload(UPLOAD);

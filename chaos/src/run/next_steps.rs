@@ -28,13 +28,7 @@ impl<'a> ListedProblem<'a> {
         listed.context(Invariant::Reporting)
     }
 
-    /// Like [`Self::wait`], with one attempt.
-    pub(super) fn find(
-        run: &'a Run,
-        victim: &Machine,
-        subject: &str,
-        kind: Option<&str>,
-    ) -> Result<Self> {
+    fn find(run: &'a Run, victim: &Machine, subject: &str, kind: Option<&str>) -> Result<Self> {
         let manager = &run.lab.machines[(victim.index + 1) % MANAGERS];
         let status = manager.sh("muster status --format json || test $? = 1")?;
         let is_wanted = |problem: &Value| {

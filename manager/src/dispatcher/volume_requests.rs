@@ -317,11 +317,15 @@ impl NodeVolumes {
             // The node may have returned between the decision to promote and its commit.
             let lost = state.standbys().lost_period(&volume.name);
             let was_replaced = lost.is_some_and(|lost| lost.node == self.node);
+            let mut left_behind = state.operations().left_behind.iter();
+            let moved = left_behind
+                .rfind(|copy| copy.node == self.node && copy.marker == marker && !copy.is_written);
             let request = Supersession {
                 name: volume.name.clone(),
                 marker: Some(marker.into()),
                 successor: successor.unwrap_or_default(),
                 was_away: was_replaced || volume.since.0 <= first_index,
+                moved_at: moved.map(|copy| copy.since.millis()),
             };
             (marker, request)
         });

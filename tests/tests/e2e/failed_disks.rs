@@ -68,6 +68,17 @@ fn a_node_whose_disk_turns_read_only_gets_no_work_and_gives_its_data_away() {
     cluster.until_shown("muster exec db cat /data/row", "kept");
     cluster.until_on(WORKER, "! pgrep -f '^httpd -f'");
     cluster.until("muster status");
+
+    // The disk has taken no record of the move. The copy that is left there has no writes that the volume lacks.
+    cluster.machines[WORKER]
+        .repair_disk()
+        .expect("a repaired disk");
+    cluster.sh("muster node update --availability active host2");
+    let markers =
+        "grep -rsl --include muster.json successor /var/lib/muster /var/lib/docker/volumes";
+    cluster.until_on(WORKER, &format!("{markers} | grep ."));
+    cluster.sh("muster volume inspect db");
+    cluster.until("muster status");
 }
 
 /// Lets the writes to the worker's disk wait until this is dropped.

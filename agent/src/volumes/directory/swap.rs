@@ -83,21 +83,25 @@ impl VolumeDirectory {
     pub(in crate::volumes) fn may_have_late_writes(&self, marker: Marker) -> bool {
         let file = self.marker_file().ok().flatten();
         file.is_some_and(|file| {
-            file.marker() == marker && (file.copied_at.is_none() || self.has_changed_since(&file))
+            file.marker() == marker && self.may_have_changed_since(file.copied_at)
+        })
+    }
+
+    /// Returns false only if the time is known, and the data can be read and has not changed since.
+    pub(super) fn may_have_changed_since(&self, time_ms: Option<u64>) -> bool {
+        time_ms.is_none_or(|time| {
+            measure(&self.data, usize::MAX).is_none_or(|size| size.changed_ms > time)
         })
     }
 
     /// Returns whether the data has changed since the last pass of a move began, or else since the marker was last
     /// written. Data that cannot be read counts as changed.
     fn has_changed_since(&self, file: &MarkerFile) -> bool {
-        let Some(size) = measure(&self.data, usize::MAX) else {
-            return true;
-        };
         let unchanged_until = file.copied_at.or_else(|| {
             let marker_stat = fs::metadata(self.records.join(MARKER_FILE)).ok()?;
             Some(changed_ms(&marker_stat))
         });
-        unchanged_until.is_none_or(|time| size.changed_ms > time)
+        self.may_have_changed_since(unchanged_until)
     }
 
     /// Fails if the data cannot be replaced. The message has the reason and the next step.

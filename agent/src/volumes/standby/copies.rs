@@ -607,7 +607,7 @@ mod tests {
         fs::write(data.join("rows"), "missed").unwrap();
         assert!(volume.is_current(first.marker));
         volume
-            .supersede(first.marker, "host2".to_owned(), true)
+            .supersede(first.marker, "host2".to_owned(), true, None)
             .unwrap();
         assert!(!volume.is_current(first.marker), "it must send no round");
 
