@@ -21,6 +21,7 @@ use muster_types::{
         TaskState::{Failed, Preparing, Running, Shutdown},
     },
 };
+use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
 use crate::fake::{
@@ -33,6 +34,11 @@ fn sim() -> Arc<Sim> {
     Arc::new(Sim::new(IDENTITY))
 }
 
+/// Returns what an agent needs to start: its directory, its engine and a manager.
+async fn environment() -> (TempDir, Arc<Sim>, Manager) {
+    (tempfile::tempdir().unwrap(), sim(), Manager::start().await)
+}
+
 async fn running(sim: &Sim) -> usize {
     let found = sim.list().await.unwrap();
     found
@@ -43,9 +49,7 @@ async fn running(sim: &Sim) -> usize {
 
 #[tokio::test]
 async fn a_task_comes_and_goes() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &["MUSTER_SIM_LOG=hello"]));
     manager.until_state(task(1), Running).await;
@@ -81,9 +85,7 @@ async fn a_task_comes_and_goes() {
 /// container's creation applies.
 #[tokio::test]
 async fn new_settings_reach_a_task_that_runs() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     let mut assigned = assignment(1, &["MUSTER_SIM_STOP_MS=1"]);
     manager.assign(assigned.clone());
@@ -115,9 +117,7 @@ async fn new_settings_reach_a_task_that_runs() {
 
 #[tokio::test]
 async fn a_session_outlasts_the_silence_of_a_manager_that_has_named_a_grace() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     manager.grant_grace(60_000);
     manager.fall_silent(true);
     let agent = Node::start(dir.path(), &sim, &manager).await;
@@ -131,9 +131,7 @@ async fn a_session_outlasts_the_silence_of_a_manager_that_has_named_a_grace() {
 
 #[tokio::test]
 async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
@@ -156,9 +154,7 @@ async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
 
 #[tokio::test]
 async fn a_manager_whose_state_went_back_learns_that_a_task_has_ended() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
     manager.until_state(task(1), Running).await;
@@ -177,9 +173,7 @@ async fn a_manager_whose_state_went_back_learns_that_a_task_has_ended() {
 
 #[tokio::test]
 async fn a_node_whose_disk_went_back_reports_the_end_of_a_task_that_it_does_not_know() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     manager.assign(assignment(1, &[]));
     manager.count_as_running(task(1));
     manager.assign(assignment(2, &[]));
@@ -192,9 +186,7 @@ async fn a_node_whose_disk_went_back_reports_the_end_of_a_task_that_it_does_not_
 
 #[tokio::test]
 async fn a_restart_of_the_agent_takes_up_what_runs() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     for number in 1..=3 {
         manager.assign(assignment(number, &[]));
@@ -230,9 +222,7 @@ async fn a_restart_of_the_agent_takes_up_what_runs() {
 
 #[tokio::test]
 async fn a_container_without_a_record_runs_on_until_managers_say_that_nobody_wants_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
     manager.until_state(task(1), Running).await;
@@ -258,9 +248,7 @@ async fn a_container_without_a_record_runs_on_until_managers_say_that_nobody_wan
 
 #[tokio::test]
 async fn engine_health_is_reported_at_once_and_leaving_removes_everything() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     sim.set_engine(EngineState::Away);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager
@@ -406,9 +394,7 @@ async fn calling_manager_is_tried_unless_left_behind() {
 
 #[tokio::test]
 async fn images_that_take_long_to_fetch_hold_up_no_other_task() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     for number in 1..=12 {
         manager.assign(assignment(number, &["MUSTER_SIM_FETCH_MS=3600000"]));
@@ -421,9 +407,7 @@ async fn images_that_take_long_to_fetch_hold_up_no_other_task() {
 
 #[tokio::test]
 async fn crash_loop_costs_one_message_a_second_and_reports_every_exit() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     let begin = Instant::now();
     let crash = ["MUSTER_SIM_EXIT=3@10", "MUSTER_SIM_LOG=no database"];
@@ -490,9 +474,7 @@ fn published(port: u16) -> IngressService {
 
 #[tokio::test]
 async fn occupied_port_is_reported_until_it_is_free() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let holder = TcpListener::bind(muster_lab::reserve_address()).unwrap();
     let port = holder.local_addr().unwrap().port();
     manager.list(vec![published(port)]);
@@ -555,9 +537,7 @@ fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
 async fn fall_behind() {
     const WRITES: std::ops::Range<u128> = 2..400;
     const LATER: std::ops::Range<u128> = 1_000..1_080;
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_sessions(1).await;
@@ -598,9 +578,7 @@ async fn fall_behind() {
 
 #[tokio::test]
 async fn hung_disk_blocks_no_stop_and_no_list() {
-    let dir = tempfile::tempdir().unwrap();
-    let sim = sim();
-    let manager = Manager::start().await;
+    let (dir, sim, manager) = environment().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
     manager.assign(assignment(2, &[]));
