@@ -10,6 +10,7 @@ usage: package.sh [options]
   --arch NAME      amd64 or arm64; can be repeated (default: this machine's, and the other one if its toolchain is present)
   --profile NAME   Cargo's profile (default: dist)
   --binary PATH    package this binary and build nothing
+  --fast           for tests: leave out the man pages and lintian, and compress little
   --out DIR        where the files go (default: target/dist)
   -h, --help       this text
 
@@ -31,6 +32,7 @@ units=(muster.service muster-shutdown.service run-muster.secrets.mount muster.sl
 architectures=()
 profile=dist
 given_binary=
+fast=
 out=$target_dir/dist
 
 while [ $# -gt 0 ]; do
@@ -46,6 +48,7 @@ while [ $# -gt 0 ]; do
                 --out) out=$(realpath -m -- "$2") ;;
             esac
             shift ;;
+        --fast) fast=yes ;;
         -h | --help) usage; exit 0 ;;
         *) misused "unknown option $1" ;;
     esac
@@ -123,7 +126,7 @@ write_pages() {
 write_documents() {
     local share=$1
     mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
-    write_pages "$share/man/man1" "run services on a cluster of a few hosts"
+    [ -n "$fast" ] || write_pages "$share/man/man1" "run services on a cluster of a few hosts"
     # The manual keeps the layout of the repository, which its links rely on.
     mkdir -p "$share/doc/muster"
     tar -C "$deploy/.." --mode=go=u,go-w -c README.md docs deploy/RUNBOOK.md deploy/grafana-dashboard.json |
@@ -146,7 +149,7 @@ make_archive() {
     cp -R "$work/share" "$tree"
     copy_examples "$tree"
     tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" |
-        gzip -n >"$work/$name.tar.gz"
+        gzip -n ${fast:+--fast} >"$work/$name.tar.gz"
     mv "$work/$name.tar.gz" "$out"
 }
 
@@ -185,9 +188,13 @@ make_deb() {
     done
     (cd "$tree" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
     # dpkg of Debian 11 does not read zstd, the default of Ubuntu.
-    dpkg-deb --root-owner-group -Zxz --build "$tree" "$work/$deb" >/dev/null
+    local compression=xz
+    [ -z "$fast" ] || compression=none
+    dpkg-deb --root-owner-group "-Z$compression" --build "$tree" "$work/$deb" >/dev/null
 
-    if ! is_static "$binary"; then
+    if [ -n "$fast" ]; then
+        say "note: $deb is for tests; lintian was not run"
+    elif ! is_static "$binary"; then
         say "note: $binary is not static, so the package suits only hosts with this machine's libraries; lintian was not run"
     elif command -v lintian >/dev/null; then
         lintian --allow-root --fail-on error,warning "$work/$deb" || fail "lintian rejects $deb"
