@@ -45,6 +45,18 @@ const HARMLESS: &[&str] = &[
     "circuitbreaker.",
     "compress.",
     "errors.",
+    // The client gets every cookie and every redirect of the service as it is.
+    "forwardauth.addauthcookiestoresponse",
+    "forwardauth.preservelocationheader",
+    // The client gets the service's 401 in place of a redirect.
+    "forwardauth.authsigninurl",
+    // It names the user in Traefik's access log.
+    "forwardauth.headerfield",
+    // The proxy buffers neither body.
+    "forwardauth.maxbodysize",
+    "forwardauth.maxresponsebodysize",
+    // An address with `https://` closes the route.
+    "forwardauth.tls.",
     "retry.",
     "stripprefix.forceslash",
 ];
@@ -550,6 +562,36 @@ mod tests {
                 (rule.middlewares, rule.remarks.len(), rule.closed),
                 (own.middlewares, remarks, None)
             );
+        }
+    }
+
+    #[test]
+    fn only_an_option_that_could_change_the_verdict_closes_forward_authentication() {
+        let address = "middlewares.m.forwardAuth.address=http://auth:9091/a";
+        let plain = read(&["routers.r.middlewares=m", address]).remove(0);
+        for (option, is_served) in [
+            ("addAuthCookiesToResponse=session", true),
+            ("authSigninURL=https://a.test/login", true),
+            ("forwardBody=false", true),
+            ("headerField=Remote-User", true),
+            ("maxBodySize=8192", true),
+            ("maxResponseBodySize=8192", true),
+            ("preserveLocationHeader=true", true),
+            ("preserveRequestMethod=false", true),
+            ("tls.insecureSkipVerify=true", true),
+            ("authRequestHeaders=Cookie", false),
+            ("authResponseHeadersRegex=^X-", false),
+            ("forwardBody=true", false),
+            ("preserveRequestMethod=true", false),
+        ] {
+            let label = format!("middlewares.m.forwardAuth.{option}");
+            let rule = read(&["routers.r.middlewares=m", address, &label]).remove(0);
+            assert_eq!(rule.closed.is_none(), is_served, "{option}");
+            if is_served {
+                assert_eq!(rule.middlewares, plain.middlewares, "{option}");
+            }
+            let without_address = read(&["routers.r.middlewares=m", &label]).remove(0);
+            assert!(without_address.closed.is_some(), "{option}");
         }
     }
 

@@ -54,8 +54,11 @@ pub(super) fn read(
         all.extend(match option.split_once('.').unwrap_or((option, "")) {
             ("compress", _) => (parse::truth(value) != Ok(false) || option != "compress")
                 .then_some(Middleware::Compress),
-            // Only trusted proxies can send the forwarded headers anyway.
-            ("forwardauth", "address" | "authresponseheaders" | "trustforwardheader") => {
+            // Each option needs the address, so a middleware that lacks it lets nobody in.
+            ("forwardauth", name) => {
+                if !is_supported_by_forward_auth(name, value) {
+                    ignored(option)?;
+                }
                 let headers = list(value_of("forwardauth.authresponseheaders"));
                 let mut auth = parse::forward_auth(value_of("forwardauth.address"), headers)?;
                 auth.service = in_stack(&auth.service).unwrap_or(auth.service);
@@ -136,6 +139,15 @@ pub(super) fn read(
             .collect(),
         remarks: options.keys().flat_map(|option| ignored(option)).collect(),
     })
+}
+
+fn is_supported_by_forward_auth(option: &str, value: &str) -> bool {
+    match option {
+        // Only trusted proxies can send the forwarded headers anyway.
+        "address" | "authresponseheaders" | "trustforwardheader" => true,
+        "forwardbody" | "preserverequestmethod" => parse::truth(value) == Ok(false),
+        _ => false,
+    }
 }
 
 fn rewrite(option: &str, target: &str) -> Result<Middleware, String> {
