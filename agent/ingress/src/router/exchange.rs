@@ -44,6 +44,8 @@ pub(super) struct Exchange {
     pub(super) head: Option<LoggedHead>,
     /// The reason for the proxy's own error, if the client does not get all of it.
     pub(super) cause: Option<String>,
+    /// The values of `Set-Cookie` with which authentication services have allowed the request.
+    pub(super) auth_cookies: Vec<HeaderValue>,
     status: Option<StatusCode>,
     has_failed: bool,
     bytes: usize,
@@ -93,6 +95,7 @@ impl Exchange {
             task: None,
             head: None,
             cause: None,
+            auth_cookies: Vec::new(),
             status: None,
             has_failed: false,
             bytes: 0,

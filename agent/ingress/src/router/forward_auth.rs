@@ -1,13 +1,15 @@
 //! Asks a service whether a request may pass. Only a status of 2xx lets it, and the client gets any other response.
+//!
+//! The client also gets the cookies of a 2xx, because a service renews its session with them.
 
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use http_body_util::{BodyExt, Limited};
 use hyper::{
-    Request, StatusCode,
+    HeaderMap, Request, StatusCode,
     body::Incoming,
-    header::{self, HeaderName},
+    header::{self, HeaderName, HeaderValue},
 };
 use muster_types::{id::ServiceId, route::options::ForwardAuth};
 use tokio::time::timeout;
@@ -89,6 +91,8 @@ pub(super) async fn check(
     if matches!(upstream.link.wait(rest).now_or_never(), Some(Ok(_))) {
         drop(exchange.client.shared.router.pool.put(upstream.link));
     }
+    let cookies = head.headers.get_all(header::SET_COOKIE);
+    exchange.auth_cookies.extend(cookies.iter().cloned());
     for name in &auth.headers {
         headers::remove_spellings(request.headers_mut(), name);
     }
@@ -97,4 +101,37 @@ pub(super) async fn check(
         request.headers_mut().append(name, value.clone());
     }
     Ok(())
+}
+
+/// Adds the cookies of the authentication services to the headers of the client's response.
+pub(super) fn add_cookies(cookies: &[HeaderValue], fields: &mut HeaderMap) {
+    if cookies.is_empty() {
+        return;
+    }
+    // Of two cookies with one name, a browser keeps the later. That must be the task's, which may end the session.
+    let task_cookies: Vec<_> = fields.get_all(header::SET_COOKIE).iter().cloned().collect();
+    fields.remove(header::SET_COOKIE);
+    for cookie in cookies.iter().chain(&task_cookies) {
+        fields.append(header::SET_COOKIE, cookie.clone());
+    }
+    // The task does not know that its response carries a session, so it may have allowed shared caches.
+    fields.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cookies_of_the_task_come_last_and_only_a_session_makes_a_response_private() {
+        let mut fields = HeaderMap::new();
+        fields.insert(header::SET_COOKIE, HeaderValue::from_static("session="));
+        add_cookies(&[], &mut fields);
+        assert_eq!(fields.len(), 1);
+
+        add_cookies(&[HeaderValue::from_static("session=new")], &mut fields);
+        let cookies: Vec<_> = fields.get_all(header::SET_COOKIE).iter().collect();
+        assert_eq!(cookies, ["session=new", "session="]);
+        assert_eq!(fields[header::CACHE_CONTROL], "private");
+    }
 }

@@ -15,7 +15,7 @@ use super::{
     Scheme,
     compression::{self, ClientBody},
     exchange::{Exchange, LoggedHead, ResponseContent},
-    forward, headers,
+    forward, forward_auth, headers,
     index::{self, IndexedRule, RouteIndex},
     middleware,
     own_response::{OwnResponse, bad_request, text},
@@ -75,6 +75,7 @@ pub(super) async fn handle(
             headers::set(response.headers_mut(), name, value);
         }
     }
+    forward_auth::add_cookies(&exchange.auth_cookies, response.headers_mut());
     let response = exchange.respond(response);
     match encodings {
         Some(encodings) => Box::pin(compression::apply(encodings, response)).await,

@@ -126,6 +126,10 @@ async fn only_a_success_of_the_authentication_service_lets_a_request_pass() {
     let forged = "Remote-User: forged\nRemote_User: forged\nRemote-Groups: forged\nX-Forwarded-Uri: /forged\n";
     for (verdict, expected) in [
         (Some("200 OK\r\nRemote-User: a"), r#""remote-user": "a""#),
+        (
+            Some("202 Accepted\r\nSet-Cookie: part0=a\r\nSet-Cookie: part1=b"),
+            "set-cookie: part0=a\r\nset-cookie: part1=b\r\n",
+        ),
         (Some("302 Found\r\nLocation: /login"), "location: /login"),
         (Some("500 Oops"), " 500 "),
         (Some("nonsense"), " 503 "),
