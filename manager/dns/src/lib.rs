@@ -2,6 +2,7 @@
 //!
 //! Names are in lower case, without a final dot. Records are added and removed by value, so other values stay.
 
+mod cloudflare;
 mod credentials;
 pub mod lookup;
 mod provider;

@@ -8,7 +8,7 @@ use dns_update_lite::{
 use muster_types::dns::{DnsProvider, DnsZone};
 use tokio::time::timeout;
 
-use crate::{DnsError, credentials, lookup, one_line};
+use crate::{DnsError, cloudflare::CloudflareClient, credentials, lookup, one_line};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// One call has several requests, and the library waits before it repeats one that got 429 or 503.
@@ -17,6 +17,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct ZoneClient {
     pub zone: DnsZone,
     updater: DnsUpdater,
+    cloudflare: Option<CloudflareClient>,
 }
 
 impl fmt::Debug for ZoneClient {
@@ -55,8 +56,14 @@ impl ZoneClient {
             DnsProvider::Desec => DnsUpdater::new_desec(token()?, limit),
             DnsProvider::DigitalOcean => DnsUpdater::new_digitalocean(token()?, limit),
         };
+        let cloudflare = if zone.provider == DnsProvider::Cloudflare {
+            Some(CloudflareClient::new(&token()?, REQUEST_TIMEOUT))
+        } else {
+            None
+        };
         Ok(Self {
             updater: updater.map_err(|_| malformed())?,
+            cloudflare,
             zone,
         })
     }
@@ -186,8 +193,22 @@ impl ZoneClient {
         self.add(name, record_of(ip), ttl).await
     }
 
+    /// A name that the provider proxies stays proxied.
     pub async fn remove_ip(&self, name: &str, ip: IpAddr) -> Result<(), DnsError> {
+        if let Some(cloudflare) = &self.cloudflare {
+            self.call(cloudflare.keep_proxied(&self.zone.name, name))
+                .await?;
+        }
         self.remove(name, record_of(ip)).await
+    }
+
+    /// Returns whether the provider serves the addresses of its own proxy in place of the name's records.
+    pub async fn is_proxied(&self, name: &str) -> Result<bool, DnsError> {
+        let Some(cloudflare) = &self.cloudflare else {
+            return Ok(false);
+        };
+        self.call(cloudflare.is_proxied(&self.zone.name, name))
+            .await
     }
 
     /// Returns the TXT values with this prefix.

@@ -330,9 +330,16 @@ fn providers_with_an_api_take_records_and_their_errors_are_explained() {
             "takes no such TTL",
         );
     }
+    // Somebody turns on Cloudflare's proxy for a record that is about to be replaced.
+    laptop.ok("echo 192.0.2.1 >proxied");
     laptop.ok("echo 429 >status; admin node update --public-addr 192.0.2.2 self");
     wait_problem(&laptop, "limits the rate");
     next_steps::problem(&laptop.cluster, "address-not-updated")
         .follow_with("fix the cause", || drop(laptop.ok("rm status")));
     laptop.until("admin status; grep -v TXT records | cut -d' ' -f2- | uniq -c | xargs | grep -x '3 A 192.0.2.2'");
+    laptop.ok("grep -x 192.0.2.2 proxied; admin address rm cloudflare.test");
+    laptop.fails(
+        "admin address add --adopt --no-check cloudflare.test",
+        "make this one a proxied CNAME",
+    );
 }

@@ -1,6 +1,7 @@
 """A mock of the APIs of Cloudflare, deSEC and DigitalOcean, each with the zone PROVIDER.test.
 
 It writes all records to the file `records`. If the file `status` exists, every request gets the status in it.
+At Cloudflare, the records with the values in the file `proxied` have that flag.
 """
 
 import http.server
@@ -24,14 +25,21 @@ def full(name: str, provider: str) -> str:
 
 
 def cloudflare(method: str, path: list[str], fields: Fields) -> Fields | None:
-    result = [{"id": "z", "name": "cloudflare.test"}]
+    result: list[Fields] = [{"id": "z", "name": "cloudflare.test"}]
+    proxied = Path("proxied").read_text().split() if Path("proxied").exists() else []
     if method == "POST":
         RECORDS[next(IDS)] = fields["name"], fields["type"], fields["content"]
     elif method == "DELETE":
         del RECORDS[int(path[-1])]
+    elif method == "PATCH":
+        if fields["proxied"]:
+            Path("proxied").write_text("\n".join([*proxied, RECORDS[int(path[-1])][2]]))
     elif path != ["zones"]:
         found = find(fields["name"], fields["type"])
-        result = [{"id": str(key), "type": fields["type"], "content": value} for key, value in found.items()]
+        result = [
+            {"id": str(key), "type": fields["type"], "content": value, "proxied": value in proxied}
+            for key, value in found.items()
+        ]
     return {"success": True, "errors": [], "result": result}
 
 
@@ -79,7 +87,7 @@ class Mock(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(json.dumps(result).encode())
 
-    do_POST = do_PUT = do_DELETE = do_GET
+    do_POST = do_PUT = do_PATCH = do_DELETE = do_GET
 
 
 http.server.HTTPServer.request_queue_size = 64

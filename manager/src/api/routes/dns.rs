@@ -220,6 +220,13 @@ impl RoutesApi {
                 "{name} is a CNAME for {target}; add another name, and point this one at it"
             )));
         }
+        // The zone's servers would never serve the records, so no change could be confirmed.
+        if known.is_none() && client.is_proxied(&name).await.map_err(failed)? {
+            return Err(failed(format!(
+                "{name} is proxied by {}; add another name, and make this one a proxied CNAME to it",
+                client.zone.provider.as_str()
+            )));
+        }
         former_owners.remove(&dns::owner_value(&state));
         if !request.adopt {
             let values: Vec<_> = adopted

@@ -12,7 +12,10 @@ use muster_core::{
     state::{AddressFault, PublicAddress},
 };
 use muster_dns::{DnsError, ZoneClient, lookup::ZoneServers};
-use muster_types::{dns::IpHealth, version::Version};
+use muster_types::{
+    dns::{DnsProvider, IpHealth},
+    version::Version,
+};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -20,15 +23,37 @@ use tokio::{
 
 use super::{RouteKeeper, open_zone_of, propose};
 
-/// The time between two passes doubles from the first to one of the others, and begins again with a new input.
+/// The time between two passes doubles from this to one of the [`DelayLimits`], and begins again with a new input.
 const DELAY_MIN: Duration = Duration::from_secs(2);
-const DELAY_UNSETTLED_MAX: Duration = Duration::from_secs(30);
-const DELAY_MAX: Duration = Duration::from_mins(5);
 /// Minimum time after a pass that has left nothing to do, and after a rate limit.
 const DELAY_SETTLED: Duration = Duration::from_secs(30);
 const DELAY_RATE_LIMITED: Duration = Duration::from_secs(30);
 /// Maximum time for the queries to the zone's DNS servers, which hold up the next change.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest times between two passes.
+struct DelayLimits {
+    settled: Duration,
+    /// After an error, or while a DNS server has other values than the provider.
+    unsettled: Duration,
+}
+
+impl DelayLimits {
+    fn of(provider: Option<DnsProvider>) -> Self {
+        match provider {
+            // An account may send 2,000 requests a day, and clients keep its records for an hour anyway.
+            Some(DnsProvider::Desec) => Self {
+                settled: Duration::from_hours(1),
+                unsettled: Duration::from_mins(30),
+            },
+            Some(DnsProvider::Rfc2136 | DnsProvider::Cloudflare | DnsProvider::DigitalOcean)
+            | None => Self {
+                settled: Duration::from_mins(5),
+                unsettled: Duration::from_secs(30),
+            },
+        }
+    }
+}
 
 /// A change of it starts a pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +75,7 @@ impl RouteKeeper {
         mut input: watch::Receiver<RecordsInput>,
     ) {
         let mut delay = DELAY_MIN;
+        let mut was_settled = false;
         loop {
             let RecordsInput {
                 health,
@@ -81,7 +107,17 @@ impl RouteKeeper {
             {
                 sleep(DELAY_RATE_LIMITED).await;
             }
-            let wait = if is_saved && error.is_none() && row.status.stale.is_none() {
+            let provider = self
+                .replica
+                .read(|state| state.routing().dns.zone_of(&name).map(|zone| zone.provider));
+            let limits = DelayLimits::of(provider);
+            let is_settled = is_saved && error.is_none() && row.status.stale.is_none();
+            if was_settled && !is_settled {
+                // Most errors pass soon, so the backoff begins again.
+                delay = delay.min(DELAY_SETTLED);
+            }
+            was_settled = is_settled;
+            let wait = if is_settled {
                 delay = delay.max(DELAY_SETTLED);
                 let expiries = row.status.cached_until.values();
                 let now = self.platform.clock.now();
@@ -90,12 +126,12 @@ impl RouteKeeper {
                     .fold(delay, Duration::min)
                     .max(DELAY_MIN)
             } else {
-                delay.min(DELAY_UNSETTLED_MAX)
+                delay.min(limits.unsettled)
             };
             delay = match timeout(wait, input.changed()).await {
                 Ok(Ok(())) => DELAY_MIN,
                 Ok(Err(_closed)) => return,
-                Err(_elapsed) => (delay * 2).min(DELAY_MAX),
+                Err(_elapsed) => (delay * 2).min(limits.settled),
             };
         }
     }
@@ -141,10 +177,9 @@ impl RouteKeeper {
         let client = open_zone_of(&self.replica, &self.tables, name).await?;
         let owner_name = dns::owner_name(name);
         let own = self.replica.read(dns::owner_value);
-        let (mut owners, ips) = tokio::try_join!(
-            client.texts(&owner_name, dns::OWNER_PREFIX),
-            client.ips(name)
-        )?;
+        // The first call runs alone. With deSEC it looks the zone up, and the later calls reuse the result.
+        let mut owners = client.texts(&owner_name, dns::OWNER_PREFIX).await?;
+        let ips = client.ips(name).await?;
         row.note_records(ips, self.platform.clock.now());
         let is_foreign = |owner: &&String| {
             !dns::succeeds(&own, owner) && !row.status.former_owners.contains(*owner)
@@ -242,5 +277,21 @@ impl RouteKeeper {
             .is_disjoint(&row.status.records)
             .then_some(())
             .ok_or_else(|| client.ignored(name))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eight_addresses_stay_within_the_daily_allowance_of_desec() {
+        /// The zone, the owner's record twice, and the records of both IP versions.
+        const REQUESTS_PER_PASS: u64 = 5;
+        let limits = DelayLimits::of(Some(DnsProvider::Desec));
+        for (delay, allowance) in [(limits.settled, 1_000), (limits.unsettled, 2_000)] {
+            let passes = Duration::from_hours(24).as_secs() / delay.as_secs();
+            assert!(8 * passes * REQUESTS_PER_PASS <= allowance, "{delay:?}");
+        }
     }
 }
