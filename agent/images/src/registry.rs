@@ -185,13 +185,19 @@ impl Repository {
     }
 
     /// Sends a request for a manifest. While a delay that the registry has requested lasts, this fails at once and
-    /// sends nothing.
+    /// sends nothing. A limit that a `GET` has met does not hold back `HEAD`, because Docker Hub counts only `GET`.
     async fn manifest_request(
         &self,
         method: Method,
         version: &Version,
     ) -> Result<Response, RegistryError> {
-        self.cache.check_limit(&self.server.account())?;
+        let account = self.server.account();
+        let limit_key = if method == Method::HEAD {
+            format!("{account} HEAD")
+        } else {
+            account.clone()
+        };
+        self.cache.check_limit(&limit_key)?;
         let (Version::Tag(version) | Version::Digest(version)) = version;
         let path = format!("{}/manifests/{version}", self.path);
         let request = Request {
@@ -202,9 +208,9 @@ impl Repository {
         };
         let response = self.server.send(request).await?;
         if response.status() == StatusCode::TOO_MANY_REQUESTS {
-            return Err(self
-                .cache
-                .record_limit(self.server.account(), response.headers()));
+            // A registry that limits `HEAD` limits `GET` too.
+            self.cache.record_limit(account, response.headers());
+            return Err(self.cache.record_limit(limit_key, response.headers()));
         }
         Ok(response)
     }

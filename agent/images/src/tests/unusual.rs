@@ -135,6 +135,38 @@ async fn failing_pulls_spare_the_allowance_of_the_registry() {
 }
 
 #[tokio::test]
+async fn a_limit_on_pulls_does_not_hold_back_the_digest_of_a_tag() {
+    let home = tempfile::tempdir().expect("a directory");
+    let registry = Registry::start();
+    let parts = image(b"a");
+    let store = open(home.path());
+    let digest = digest::of(&parts.manifest);
+    let tagged = registry.push("1", &parts);
+    let pinned_path = format!("/v2/web/manifests/{digest}");
+    registry.fail(
+        &pinned_path,
+        &[Fault::Header(429, "Retry-After: 3600".to_owned())],
+    );
+    registry.fail(
+        "/v2/web/manifests/1",
+        &[Fault::Header(
+            200,
+            format!("Docker-Content-Digest: {digest}"),
+        )],
+    );
+    let pinned = format!("{}/web@{digest}", registry.address);
+    for _ in 0..2 {
+        store
+            .pull(&pinned, None, &silent)
+            .await
+            .expect_err("a limit");
+        let resolved = store.resolve(&tagged, None).await.expect("a digest");
+        assert!(format!("{resolved:?}").contains(&digest));
+    }
+    assert_eq!(registry.requests(&pinned_path).len(), 1);
+}
+
+#[tokio::test]
 async fn the_best_member_of_an_index_is_chosen() {
     require!(require::root());
     let registry = Registry::start();
