@@ -135,14 +135,32 @@ async fn load_bridge_filter() -> Result<(), String> {
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        return Err(format!(
-            "the kernel module br_netfilter is not loaded and could not be loaded ({reason}); run \
-             \"modprobe br_netfilter\" on the host"
-        ));
+        return Err(missing_bridge_filter(&reason));
     }
     for switch in GLOBAL_SWITCHES {
         std::fs::write(switch, "0")
             .map_err(|error| format!("cannot write 0 to {switch}: {error}; write it as root"))?;
     }
     Ok(())
+}
+
+/// The daemon's unit hides the kernel's modules, so `reason` does not say whether the host has this one.
+fn missing_bridge_filter(reason: &str) -> String {
+    format!(
+        "the kernel module br_netfilter is not loaded and could not be loaded ({reason}); run \
+         \"modprobe br_netfilter\" on the host, and if it is not found, first install the kernel's extra modules \
+         (on Rocky, Alma and RHEL: \"dnf install kernel-modules-extra-$(uname -r)\")"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_a_missing_module_names_its_package() {
+        let advice = missing_bridge_filter("Module br_netfilter not found");
+        assert!(advice.contains("(Module br_netfilter not found)"));
+        assert!(advice.contains("dnf install kernel-modules-extra-$(uname -r)"));
+    }
 }
