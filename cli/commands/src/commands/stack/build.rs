@@ -6,6 +6,8 @@
 //! An image has one *variant* for each platform. The cluster identifies a variant by its *config digest*, the digest of
 //! its configuration. Two images are equal if they have the same config digests.
 
+mod cache;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_archive::LocalImage;
@@ -15,6 +17,7 @@ use muster_compose::{
 };
 use muster_types::placement::go_architecture;
 
+use self::cache::BuildCache;
 use super::{
     deploy,
     files::{FileFlags, usable},
@@ -35,7 +38,8 @@ use crate::{
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack build -c compose.yml shop
-  MUSTER_BUILDER=buildah muster stack build -c compose.yml shop")]
+  MUSTER_BUILDER=buildah muster stack build -c compose.yml shop
+  MUSTER_BUILD_CACHE=/var/cache/shop muster stack build -c compose.yml shop")]
 pub struct Args {
     #[command(flatten)]
     files: FileFlags,
@@ -189,13 +193,21 @@ async fn build_image(
         // it has.
         let needs_platform = platforms.len() > 1 || *platform != local_platform;
         let platform_argument = needs_platform.then_some(platform.as_str());
-        let outcome = builder.build(name, build, platform_argument).await;
+        let cache = BuildCache::open(context.environment, builder.name, name, platform)?;
+        let mut command = build.clone();
+        if let Some(cache) = &cache {
+            command.flags.extend(cache.flags());
+        }
+        let outcome = builder.build(name, &command, platform_argument).await;
         let id = outcome.map_err(|error| {
             Error::Failed(format!(
                 "nothing was changed: the build of {name} did not succeed, because {error}; \
                  read its output above"
             ))
         })?;
+        if let Some(cache) = cache {
+            cache.keep()?;
+        }
         // A builder's image id is the config digest or, in some image stores, the digest of a manifest or an index.
         // In the second case the ids never match here, and the caller compares the digests after the export.
         if platforms.len() == 1 && cluster_digests == std::slice::from_ref(&id) {
