@@ -1,4 +1,4 @@
-# A tag such as v0.4.0 builds the packages and attaches them to a draft release.
+# A tag such as v0.4.0 builds the packages and the clients, and attaches them to a draft release.
 name: release
 
 on:
@@ -28,18 +28,37 @@ jobs:
           path: packages/muster*
 
   client:
-    runs-on: macos-14
+    strategy:
+      matrix:
+        include:
+          # The clients for Linux are static, so they run in any CI image. deploy/package.sh explains the flag for arm64.
+          - runner: ubuntu-24.04
+            platform: linux-amd64
+            target: x86_64-unknown-linux-gnu
+            rustflags: -C target-feature=+crt-static
+          - runner: ubuntu-24.04-arm
+            platform: linux-arm64
+            target: aarch64-unknown-linux-gnu
+            rustflags: -C target-feature=+crt-static -C relocation-model=static
+          - runner: macos-14
+            platform: macos-arm64
+            target: aarch64-apple-darwin
+            rustflags: ""
+    runs-on: ${{ matrix.runner }}
+    env:
+      PLATFORM: ${{ matrix.platform }}
+      TARGET: ${{ matrix.target }}
+      RUSTFLAGS: ${{ matrix.rustflags }}
     steps:
       - uses: actions/checkout@v4
       - name: Build the command line
         run: |
-          cargo build --locked --profile dist --package muster-client
-          cp target/dist/muster-client muster
-          tar -czf "muster-client-${GITHUB_REF_NAME#v}-macos-arm64.tar.gz" muster LICENSE
+          cargo build --locked --profile dist --package muster-client --target "$TARGET"
+          deploy/package-client.sh "target/$TARGET/dist/muster-client" "$PLATFORM" packages
       - uses: actions/upload-artifact@v4
         with:
-          name: client
-          path: muster-client-*.tar.gz
+          name: client-${{ matrix.platform }}
+          path: packages/muster-client-*.tar.gz
 
   release:
     needs: [packages, client]
