@@ -18,6 +18,7 @@ pub mod namespace;
 mod ports;
 pub mod require;
 pub mod sandbox;
+pub mod server;
 pub mod wait;
 
 pub use muster_lab_macros::test;
