@@ -12,6 +12,7 @@ mod backups;
 mod bad_input;
 mod certificates;
 mod chaos;
+mod ci;
 mod cleanup;
 mod clients;
 mod clocks;
