@@ -1,13 +1,17 @@
 //! Connects to a daemon, by its socket, by ssh or with a token, and creates the clients. Only this module knows how to
 //! reach a daemon, and how to report that there is none.
 
+mod connection;
 mod consent;
 pub(crate) mod context_file;
 mod dial;
+mod following;
 mod host;
+mod known_cluster;
 mod remote;
 pub(crate) mod retry;
 mod retrying;
+mod ssh;
 mod tls;
 
 use muster_proto::v1::{
@@ -76,15 +80,10 @@ impl Daemon {
 
     /// All connections to one remote host are the same, because ssh servers throttle clients that open many.
     async fn open(host: &Host) -> Result<Self, Error> {
-        let endpoint = Endpoint::from_static("http://muster")
-            .timeout(RESPONSE_TIMEOUT)
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_MAX)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let Some(path) = host.socket().map(std::path::Path::to_owned) else {
             return host
                 .connection
-                .get_or_try_init(|| remote::connect(host, endpoint))
+                .get_or_try_init(|| remote::connect(host))
                 .await
                 .cloned();
         };
@@ -92,7 +91,11 @@ impl Daemon {
             let path = path.clone();
             async move { dial::dial(&path, DIAL_TIMEOUTS).await }
         });
-        endpoint
+        Endpoint::from_static("http://muster")
+            .timeout(RESPONSE_TIMEOUT)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_MAX)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .connect_with_connector(connector)
             .await
             .map(Self::of_channel)
@@ -100,10 +103,14 @@ impl Daemon {
     }
 
     fn of_channel(channel: Channel) -> Self {
+        Self::of_transport(Transport::new(
+            channel.map_err(|error| tonic::Status::from_error(BoxError::from(error))),
+        ))
+    }
+
+    fn of_transport(channel: Transport) -> Self {
         Self {
-            channel: Transport::new(
-                channel.map_err(|error| tonic::Status::from_error(BoxError::from(error))),
-            ),
+            channel,
             consent: Consent::default(),
         }
     }

@@ -114,6 +114,57 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
     laptop.cluster[0].restart();
 }
 
+#[muster_lab::test(full(embedded))]
+fn a_context_learns_the_managers_and_stays_with_its_cluster() {
+    require!(require::command(&["test", "-x", "/usr/sbin/sshd"]));
+    let laptop = Laptop::new(binary(), &Engine::Embedded, 1);
+    laptop.ok(SSH_SETUP);
+    let _servers =
+        [0, 1, 2].map(|host| laptop.spawn(host, &format!("SOCKET=$SOCKET{host}; {SSHD}")));
+    laptop.until("[ $(grep -c 'listening on 0.0.0.0' sshd.log) = 3 ]");
+    laptop.ok(r#"echo "* $(<host_key.pub)" >known
+        admin cluster update --access-port 7443; admin token create ci --role admin >token
+        muster context add ssh ssh://root@$HOST0; muster context add --token-file token tls https://$HOST0:7443
+        admin node ls -q --filter role=manager >first; echo content >content"#);
+    let list_nodes = "muster --context ssh node ls; muster --context tls node ls";
+    laptop.until(list_nodes);
+    laptop.ok("admin node promote $(admin node ls -q --filter role=worker)");
+    laptop.cluster.wait_managers(0, NODES);
+    laptop.until(&format!(
+        "{list_nodes}; [ $(muster context ls --format '{{{{.Managers}}}}' | grep -c ',.*,') = 2 ]"
+    ));
+    laptop.ok("cp .config/muster/contexts.json learned.json");
+
+    laptop.hosts.cut(0);
+    laptop.until(list_nodes);
+    // The next command does not begin with the host that is off.
+    laptop.ok("grep last_used .config/muster/contexts.json >last");
+    laptop.ok(r#"[ $(grep -c -e "$HOST1" -e "$HOST2" last) = 2 ]"#);
+    laptop.hosts.heal(0);
+    laptop.cluster.wait_managers(1, NODES);
+
+    laptop.until("muster -H $SOCKET1 node demote $(<first)");
+    laptop.until("admin leave");
+    laptop.ok("admin init --advertise-addr $HOST0; admin cluster update --access-port 7443");
+    laptop.ok(
+        r#"cp learned.json .config/muster/contexts.json; echo "$HOST0 $(<host_key.pub)" >known"#,
+    );
+    let said = laptop.fails(
+        "muster --context ssh secret create ssh content",
+        "it is in another cluster",
+    );
+    assert!(said.contains("Host key verification failed"), "{said}");
+    laptop.ok(r#"echo "* $(<host_key.pub)" >known"#);
+    laptop.until("muster --context ssh secret create ssh content");
+    laptop.until("muster --context tls secret create tls content");
+    let names = "secret ls --format '{{.Name}}' | sort";
+    assert_eq!(
+        laptop.ok(&format!("muster -H $SOCKET1 {names}")),
+        "ssh\ntls"
+    );
+    assert_eq!(laptop.ok(&format!("admin {names}")), "");
+}
+
 #[muster_lab::test(gate(embedded))]
 fn a_token_works_until_it_is_removed_and_the_audit_log_has_its_calls() {
     require!(busybox::present());

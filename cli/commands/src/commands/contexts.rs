@@ -21,7 +21,7 @@ const TOKEN_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Add a cluster, with managers that are tried in turn
+    /// Add a cluster by one or more of its managers; the context learns the others
     #[command(
         visible_alias = "create",
         after_help = "Examples:
@@ -71,7 +71,7 @@ pub enum Command {
         /// Name of the context
         #[arg(value_name = "CONTEXT")]
         name: String,
-        /// All managers, as for `muster context add`
+        /// Managers, as for `muster context add`; the context forgets the cluster that it has learned
         #[arg(value_name = "ADDRESS")]
         hosts: Vec<Host>,
     },
@@ -89,6 +89,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Current", "CURRENT"),
     Column::new("Hosts", "HOSTS"),
     Column::new("Token", "TOKEN"),
+    Column::new("Managers", "MANAGERS"),
 ];
 
 /// Returns the name of the host's context, or its address if it has none.
@@ -144,6 +145,9 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
                         .and_then(|stored| stored.token.as_ref())
                         .map_or("", |_| "stored")
                         .to_owned(),
+                    stored
+                        .and_then(|stored| stored.cluster.as_ref())
+                        .map_or_else(String::new, |cluster| cluster.manager_names().join(",")),
                 ]
             });
             shape.print(&List::new(COLUMNS, rows.collect()), context.out)
@@ -214,6 +218,7 @@ fn update(
         stored.token = new.token.or(stored.token.take());
         if !keeps_hosts {
             stored.hosts = new.hosts;
+            stored.cluster = None;
         }
         Ok(())
     })
@@ -260,5 +265,6 @@ fn new_context(
     Ok(StoredContext {
         hosts: hosts.iter().map(Host::to_string).collect(),
         token: token_file.map(read).transpose()?,
+        cluster: None,
     })
 }

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    net::{IpAddr, Ipv6Addr},
     path::{Path, PathBuf},
     str::FromStr,
     sync::Arc,
@@ -10,7 +11,7 @@ use std::{
 use muster_proto::access_token::PrintedToken;
 use muster_types::parse;
 
-use super::Daemon;
+use super::{Daemon, following::FollowedContext};
 use crate::{
     connect::context_file::{ContextFile, DEFAULT},
     environment::CommandEnvironment,
@@ -40,6 +41,8 @@ pub struct Host {
     pub(super) remotes: Vec<RemoteHost>,
     pub token: Option<PrintedToken>,
     pub context: Option<String>,
+    /// Set if the command is for the cluster of a context, and not for one host.
+    pub(super) followed: Option<Box<FollowedContext>>,
     /// The value of `MUSTER_CONTEXT`, if `MUSTER_HOST` has chosen the host.
     pub(crate) given_name: Option<String>,
     /// Keeps ssh from prompting.
@@ -53,6 +56,9 @@ pub struct Host {
 pub(super) struct RemoteHost {
     pub(super) url: String,
     pub(super) is_ssh: bool,
+    pub(super) uses_sudo: bool,
+    /// The cluster has reported this address, and the user has not named it.
+    pub(super) is_learned: bool,
     pub(super) user: Option<String>,
     /// An IPv6 address has no brackets.
     pub(super) name: String,
@@ -63,7 +69,7 @@ pub(super) struct RemoteHost {
 
 impl RemoteHost {
     /// Accepts nothing that ssh or the remote shell would interpret.
-    fn parse(url: &str) -> Option<Self> {
+    pub(super) fn parse(url: &str) -> Option<Self> {
         let url = url.trim().trim_end_matches('/');
         let (scheme, rest) = url.split_once("://")?;
         let (authority, socket) = rest
@@ -79,7 +85,7 @@ impl RemoteHost {
         let ipv6 = name
             .strip_prefix('[')
             .and_then(|name| name.strip_suffix(']'))
-            .filter(|name| name.parse::<std::net::Ipv6Addr>().is_ok());
+            .filter(|name| name.parse::<Ipv6Addr>().is_ok());
         let is_plain = |word: &str| {
             !word.is_empty()
                 && !word.starts_with('-')
@@ -87,16 +93,44 @@ impl RemoteHost {
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || b"._-/@".contains(&byte))
         };
-        let is_valid = (scheme == "ssh" || scheme == "https" && user.or(socket).is_none())
+        let uses_sudo = scheme == "ssh+sudo";
+        let is_ssh = scheme == "ssh" || uses_sudo;
+        let is_valid = (is_ssh || scheme == "https" && user.or(socket).is_none())
             && (ipv6.is_some() || is_plain(name))
             && user.into_iter().chain(socket).all(is_plain);
         is_valid.then(|| Self {
             url: url.to_owned(),
-            is_ssh: scheme == "ssh",
+            is_ssh,
+            uses_sudo,
+            is_learned: false,
             user: user.map(str::to_owned),
             name: ipv6.unwrap_or(name).to_owned(),
             port,
             socket: socket.map(str::to_owned),
+        })
+    }
+
+    /// Returns the address of another host with the same scheme, user, port and socket. Returns `None` unless `name` is
+    /// a plain host name or an IP address.
+    pub(super) fn with_learned_name(&self, name: &str) -> Option<Self> {
+        let (scheme, _) = self.url.split_once("://")?;
+        let user = self.user.as_ref().map(|user| format!("{user}@"));
+        let host = if name.parse::<Ipv6Addr>().is_ok() {
+            format!("[{name}]")
+        } else {
+            name.to_owned()
+        };
+        let port = self.port.map(|port| format!(":{port}"));
+        let url = format!(
+            "{scheme}://{}{host}{}{}",
+            user.unwrap_or_default(),
+            port.unwrap_or_default(),
+            self.socket.as_deref().unwrap_or_default()
+        );
+        let remote = Self::parse(&url).filter(|remote| remote.name == name)?;
+        Some(Self {
+            is_learned: true,
+            ..remote
         })
     }
 }
@@ -109,7 +143,7 @@ impl FromStr for Host {
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok());
         match text.split_once("://") {
-            Some(("ssh" | "https", _)) => {
+            Some(("ssh" | "ssh+sudo" | "https", _)) => {
                 let remotes = text
                     .split(',')
                     .map(RemoteHost::parse)
@@ -220,6 +254,21 @@ impl Host {
         self.remotes.iter().any(|remote| !remote.is_ssh)
     }
 
+    /// Returns the ssh address that the user has given for a node, or else its advertised address with the login of the
+    /// first ssh address. The caller must verify which node responds there.
+    pub(crate) fn ssh_address(&self, node_id: &str, advertised: Option<IpAddr>) -> Option<String> {
+        let given = self
+            .followed
+            .as_ref()
+            .and_then(|followed| followed.given_address(node_id))
+            .filter(|remote| remote.is_ssh);
+        if let Some(remote) = given {
+            return Some(remote.url);
+        }
+        let template = self.remotes.iter().find(|remote| remote.is_ssh)?;
+        Some(template.with_learned_name(&advertised?.to_string())?.url)
+    }
+
     /// Rejects a context that the user may have forgotten, for a command that changes a host's membership.
     pub(crate) fn explicit(self, is_context_typed: bool) -> Result<Self, Error> {
         match self.context.as_ref().filter(|_| !is_context_typed) {
@@ -231,14 +280,15 @@ impl Host {
         }
     }
 
-    /// Rejects several managers, for a command that concerns one host.
-    pub(crate) fn single(self) -> Result<Self, Error> {
+    /// Rejects several managers, for a command that concerns one host. Such a command never moves to another host.
+    pub(crate) fn single(mut self) -> Result<Self, Error> {
         if self.remotes.len() > 1 {
             return Err(Error::Usage(format!(
                 "this command concerns a single host, and {self} are several; name one with \
                  `-H ssh://HOST`"
             )));
         }
+        self.followed = None;
         Ok(self)
     }
 }
@@ -314,6 +364,7 @@ mod tests {
     fn remote_hosts_are_read_and_nothing_in_them_reaches_ssh_as_an_option_or_a_command() {
         for text in [
             "ssh://h",
+            "ssh+sudo://ops@h",
             "ssh://ops@h.example:2222/run/m.sock",
             "https://[fd00::1]:7443",
             "https://a:7443,ssh://b",
@@ -337,6 +388,37 @@ mod tests {
         ] {
             assert!(text.parse::<Host>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_learned_name_changes_only_the_host() {
+        let template = RemoteHost::parse("ssh+sudo://ops@a:2222/run/m.sock").unwrap();
+        let url = |name| template.with_learned_name(name).map(|remote| remote.url);
+        assert_eq!(url("b").unwrap(), "ssh+sudo://ops@b:2222/run/m.sock");
+        assert_eq!(
+            url("fd00::2").unwrap(),
+            "ssh+sudo://ops@[fd00::2]:2222/run/m.sock"
+        );
+        for name in ["", "-oProxyCommand=x", "root@b", "b/tmp", "b;c", "b c"] {
+            assert_eq!(url(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_node_has_its_given_ssh_address_and_a_command_for_one_host_does_not_follow() {
+        let file = r#"{"contexts": {"a": {"hosts": ["ssh://ops@a"],
+            "cluster": {"id": "c", "given_addresses": {"n2": "ssh://root@b"}}}}}"#;
+        let environment = FakeEnvironment::default()
+            .variable("HOME", "/h")
+            .file("/h/.config/muster/contexts.json", file);
+        let host = Host::choose(None, Some("a"), &environment).unwrap();
+        let advertised = Some(IpAddr::from([10, 0, 0, 3]));
+        assert_eq!(host.ssh_address("n2", advertised).unwrap(), "ssh://root@b");
+        assert_eq!(
+            host.ssh_address("n3", advertised).unwrap(),
+            "ssh://ops@10.0.0.3"
+        );
+        assert!(host.single().unwrap().followed.is_none());
     }
 
     #[test]

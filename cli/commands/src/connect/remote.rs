@@ -1,217 +1,179 @@
 //! Tries the managers of a remote host in turn, at the start and whenever the connection is lost.
 
-use std::{io, os::fd::OwnedFd, process::Stdio, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader},
-    net::UnixStream,
-    process::Command,
-    time::timeout,
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, Response, Uri};
+use muster_proto::{
+    access_token::PrintedToken,
+    metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA},
 };
-use tonic::transport::Endpoint;
+use tokio::sync::Mutex;
+use tonic::{Status, body::Body};
 
-use super::{Daemon, Host, host::RemoteHost, tls};
-use crate::{
-    error::{Error, NoManager, cause},
-    format::text::one_line,
+use super::{
+    Daemon, Host, Transport,
+    connection::{Connection, DialFailure},
+    following::FollowedContext,
+    host::RemoteHost,
+    ssh, tls,
 };
-
-/// Maximum time for a connection and its handshake.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time until the remote daemon speaks. The user may have to type a password.
-const SSH_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum size of the error output of ssh that is shown.
-const STDERR_BYTES_MAX: u64 = 4 << 10;
+use crate::error::{Error, NoManager};
 
 /// Delay before a further connection. Servers ban clients that fail in quick succession.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// Ctrl-C reaches the whole process group, and a command may still need its connection then. In a group of its own, ssh
-/// could not prompt.
-const SSH_SCRIPT: &str = r#"command -v ssh >/dev/null || exit 125; trap '' INT; exec ssh "$@""#;
+/// The addresses of a command, and its current connection.
+struct Dialer {
+    remotes: Vec<RemoteHost>,
+    token: Option<PrintedToken>,
+    is_batch: bool,
+    followed: Option<Box<FollowedContext>>,
+    connection: Option<Connection>,
+}
 
-pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-
-pub(super) async fn connect(host: &Host, mut endpoint: Endpoint) -> Result<Daemon, Error> {
-    let token = host.token;
-    let is_batch = host.is_batch;
-    if host.uses_token() && token.is_none() {
+pub(super) async fn connect(host: &Host) -> Result<Daemon, Error> {
+    if host.uses_token() && host.token.is_none() {
         return Err(Error::Usage(format!(
             "{host} needs a token; set MUSTER_TOKEN to one from `muster token create`"
         )));
     }
-    // A router chooses its route by the authority. The access port ignores it.
-    let routed = host
-        .remotes
-        .iter()
-        .find(|remote| tls::may_be_routed(remote));
-    if let Some(origin) = routed.and_then(|remote| remote.url.parse().ok()) {
-        endpoint = endpoint.origin(origin);
-    }
-    let remotes = host.remotes.clone();
-    let mut has_dialed = false;
-    let connector = tower::service_fn(move |_| {
-        let remotes = remotes.clone();
-        let is_repeated = std::mem::replace(&mut has_dialed, true);
-        async move {
-            if is_repeated {
-                tokio::time::sleep(RECONNECT_DELAY).await;
+    let mut dialer = Dialer {
+        remotes: host.remotes.clone(),
+        token: host.token,
+        is_batch: host.is_batch,
+        followed: host.followed.clone(),
+        connection: None,
+    };
+    // Boxed, because every command's future contains this one.
+    let connection = dialer.dial().boxed().await.map_err(|why| {
+        Error::Failed(match &host.context {
+            Some(name) if host.followed.is_some() => format!(
+                "{why}\ncontext {name} knows no other manager; if there is one, name it with \
+                 `muster context update {name} ADDRESS`"
+            ),
+            Some(_) | None => why.to_string(),
+        })
+    })?;
+    dialer.connection = Some(connection);
+    // A prompt would appear in the middle of the command's output.
+    dialer.is_batch = true;
+
+    let dialer = Arc::new(Mutex::new(dialer));
+    let service =
+        tower::service_fn(move |request: Request<Body>| send(Arc::clone(&dialer), request));
+    let daemon = Daemon::of_transport(Transport::new(service));
+    Ok(match host.token {
+        Some(token) => daemon.with_bearer(token.bearer),
+        None => daemon,
+    })
+}
+
+fn send(
+    dialer: Arc<Mutex<Dialer>>,
+    request: Request<Body>,
+) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+    Box::pin(async move {
+        let response = open_connection(&dialer).await?.send(request).await?;
+        let headers = response.headers();
+        if headers.contains_key(NO_MANAGER_METADATA) && !headers.contains_key(NEXT_MANAGER_METADATA)
+        {
+            // The host has left or was demoted. If the lock is taken, the next such response has this effect.
+            if let Ok(mut dialer) = dialer.try_lock()
+                && dialer.followed.is_some()
+            {
+                dialer.connection = None;
             }
-            let mut reasons = Vec::new();
-            for remote in &remotes {
-                let needs_leader = reasons.len() + 1 < remotes.len();
-                let dialed = match token.filter(|_| !remote.is_ssh) {
-                    Some(token) => tls::dial(remote, token.certificate, needs_leader).await,
-                    None => ssh(remote, needs_leader, is_batch || is_repeated).await,
-                };
-                match dialed {
-                    Ok(stream) => return Ok(TokioIo::new(stream)),
-                    Err(why) => reasons.push(format!("{}: {why}", remote.url)),
+        }
+        Ok(response)
+    })
+}
+
+/// Returns the current connection, or a new one if that is closed.
+async fn open_connection(dialer: &Arc<Mutex<Dialer>>) -> Result<Connection, Status> {
+    let mut dialer = Arc::clone(dialer).lock_owned().await;
+    if let Some(connection) = &dialer.connection
+        && !connection.is_closed()
+    {
+        return Ok(connection.clone());
+    }
+    // A task continues if the caller gives up, so requests with a short timeout also get past a host that is off.
+    let reconnecting = tokio::spawn(async move {
+        tokio::time::sleep(RECONNECT_DELAY).await;
+        let connection = dialer.dial().await?;
+        dialer.connection = Some(connection.clone());
+        Ok::<_, NoManager>(connection)
+    });
+    match reconnecting.await {
+        Ok(Ok(connection)) => Ok(connection),
+        Ok(Err(why)) => {
+            let mut status = Status::unavailable(why.to_string());
+            status.set_source(Arc::new(why));
+            Err(status)
+        }
+        Err(error) => Err(Status::from_error(Box::new(error))),
+    }
+}
+
+impl Dialer {
+    async fn dial(&mut self) -> Result<Connection, NoManager> {
+        let candidates = match &self.followed {
+            Some(followed) => followed.candidates(&self.remotes),
+            None => self.remotes.clone(),
+        };
+        let is_only = candidates.len() == 1;
+        let mut failures = Vec::new();
+        for remote in &candidates {
+            let needs_leader = failures.len() + 1 < candidates.len();
+            match self.dial_one(remote, needs_leader, is_only).await {
+                Ok(connection) => return Ok(connection),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        // No manager has a leader. One that runs can still report why.
+        let mut reasons = Vec::new();
+        for (remote, mut failure) in candidates.iter().zip(failures) {
+            if failure.may_lack_leader && self.followed.is_some() {
+                match self.dial_one(remote, false, is_only).await {
+                    Ok(connection) => return Ok(connection),
+                    Err(second_failure) => failure = second_failure,
                 }
             }
-            Err(NoManager(reasons))
+            reasons.push(format!("{}: {}", remote.url, failure.reason));
         }
-    });
-    let channel = endpoint
-        .connect_with_connector(connector)
-        .await
-        .map_err(|error| {
-            Error::Failed(match (cause::<NoManager>(&error), &host.context) {
-                (None, _) => format!("{host} has closed the connection; try again"),
-                (Some(why), Some(name)) if host.remotes.len() == 1 => format!(
-                    "{why}\ncontext {name} has no other host; if the cluster has more managers, add them with \
-                     `muster context update {name} {host} ADDRESS`"
-                ),
-                (Some(why), _) => why.to_string(),
-            })
-        })?;
-    Ok(token
-        .iter()
-        .fold(Daemon::of_channel(channel), |daemon, token| {
-            daemon.with_bearer(token.bearer)
-        }))
-}
+        Err(NoManager(reasons))
+    }
 
-/// Returns the timeouts that the user's configuration leaves open. `config` is the output of `ssh -G`.
-fn default_options(config: &str) -> Vec<String> {
-    let is_set = |key: &str| {
-        let mut settings = config.lines().filter_map(|line| line.split_once(' '));
-        settings.any(|(name, value)| name == key && !matches!(value, "none" | "0"))
-    };
-    // Through a proxy, that timeout would include the login there.
-    let connect = !["connecttimeout", "proxycommand", "proxyjump"]
-        .into_iter()
-        .any(is_set);
-    let options = [
-        connect.then(|| format!("-oConnectTimeout={}", CONNECT_TIMEOUT.as_secs())),
-        (!is_set("serveraliveinterval")).then(|| "-oServerAliveInterval=10".to_owned()),
-    ];
-    options.into_iter().flatten().collect()
-}
-
-/// Runs the system's ssh, which knows the user's configuration. It exits when the stream is dropped.
-async fn ssh(
-    remote: &RemoteHost,
-    needs_leader: bool,
-    is_batch: bool,
-) -> Result<Box<dyn Duplex>, String> {
-    let mut destination: Vec<_> = remote
-        .user
-        .iter()
-        .flat_map(|user| ["-l".to_owned(), user.clone()])
-        .collect();
-    destination.extend(remote.port.map(|port| format!("-p{port}")));
-    destination.extend(["--".to_owned(), remote.name.clone()]);
-    // Debian's ssh has another default for ServerAliveInterval in batch mode.
-    let config = Command::new("ssh")
-        .args(["-G", "-oBatchMode=no"])
-        .args(&destination)
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    let config = timeout(SSH_TIMEOUT, config)
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .map(|output| output.stdout);
-    let defaults = default_options(&String::from_utf8_lossy(&config.unwrap_or_default()));
-    let start = || -> io::Result<_> {
-        let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
-        let mut command = Command::new("/bin/sh");
-        command.args(["-c", SSH_SCRIPT, "sh"]);
-        command.args(["-T", "-oClearAllForwardings=yes", "-oRemoteCommand=none"]);
-        command
-            .args(defaults)
-            .args(is_batch.then_some("-oBatchMode=yes"));
-        command
-            .args(destination)
-            .args(["muster", "dial-stdio"])
-            .args(needs_leader.then_some("--needs-leader"));
-        command.args(remote.socket.iter().flat_map(|socket| ["--host", socket]));
-        command
-            .stdin(OwnedFd::from(theirs.try_clone()?))
-            .stdout(OwnedFd::from(theirs))
-            .stderr(Stdio::piped());
-        own.set_nonblocking(true)?;
-        Ok((command.spawn()?, BufReader::new(UnixStream::from_std(own)?)))
-    };
-    let (mut child, mut stream) =
-        start().map_err(|error| format!("cannot run ssh: {error}; install OpenSSH's client"))?;
-    let mut stderr = child.stderr.take().expect("it is piped");
-    // An HTTP/2 server speaks first, with a short frame.
-    let why = match timeout(SSH_TIMEOUT, stream.fill_buf()).await {
-        Ok(Ok([0, ..])) => {
-            tokio::spawn(async move { tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
-            return Ok(Box::new(stream));
-        }
-        Ok(Ok([_, ..])) => "the remote shell prints something at its start; keep its startup \
-                            files silent for commands"
-            .to_owned(),
-        Err(_) => {
-            "the daemon does not respond; check it with `muster info` on that host".to_owned()
-        }
-        Ok(Ok([]) | Err(_)) => {
-            let mut said = Vec::new();
-            drop(
-                timeout(
-                    CONNECT_TIMEOUT,
-                    (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(&mut said),
-                )
-                .await,
-            );
-            let code = timeout(CONNECT_TIMEOUT, child.wait())
+    async fn dial_one(
+        &mut self,
+        remote: &RemoteHost,
+        needs_leader: bool,
+        is_only: bool,
+    ) -> Result<Connection, DialFailure> {
+        let token = self.token.filter(|_| !remote.is_ssh);
+        let stream = match token {
+            Some(token) => tls::dial(remote, token.certificate, needs_leader).await?,
+            None => ssh::dial(remote, needs_leader, self.is_batch).await?,
+        };
+        let connection = Connection::open(stream, origin(remote)).await?;
+        if let Some(followed) = &mut self.followed {
+            let daemon = match token {
+                Some(token) => connection.daemon().with_bearer(token.bearer),
+                None => connection.daemon(),
+            };
+            followed
+                .check_and_learn(remote, daemon, is_only)
                 .await
-                .ok()
-                .and_then(|status| status.ok()?.code());
-            explain(remote, code, &String::from_utf8_lossy(&said))
+                .map_err(DialFailure::new)?;
         }
-    };
-    drop(child.kill().await);
-    Err(why)
+        Ok(connection)
+    }
 }
 
-fn explain(remote: &RemoteHost, code: Option<i32>, stderr: &str) -> String {
-    // Banners come first, and the reason is at the end.
-    let last = one_line(
-        stderr
-            .trim()
-            .lines()
-            .last()
-            .unwrap_or("ssh has exited")
-            .trim_end_matches('.'),
-    );
-    match code {
-        Some(1) if last.starts_with("muster: ") => last.trim_start_matches("muster: ").to_owned(),
-        Some(2) => "its muster is too old for remote access; upgrade it".to_owned(),
-        Some(125) => "there is no ssh on this machine; install OpenSSH's client".to_owned(),
-        Some(127) => "it has no muster in its PATH; install muster there".to_owned(),
-        _ => format!(
-            "{last}; run `ssh {}` to check the host, its key and your login",
-            remote
-                .url
-                .trim_end_matches(remote.socket.as_deref().unwrap_or("/"))
-        ),
+/// A router chooses its route by the authority. The access port ignores it.
+fn origin(remote: &RemoteHost) -> Uri {
+    match remote.url.parse() {
+        Ok(url) if tls::may_be_routed(remote) => url,
+        Ok(_) | Err(_) => Uri::from_static("http://muster"),
     }
 }

@@ -12,8 +12,8 @@ use rustls::{CertificateError, ClientConfig, Error, pki_types::ServerName};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
+    connection::{CONNECT_TIMEOUT, DialFailure, Duplex},
     host::RemoteHost,
-    remote::{CONNECT_TIMEOUT, Duplex},
 };
 
 const HTTPS_PORT: u16 = 443;
@@ -26,7 +26,7 @@ pub(super) async fn dial(
     remote: &RemoteHost,
     pinned: Digest,
     needs_leader: bool,
-) -> Result<Box<dyn Duplex>, String> {
+) -> Result<Box<dyn Duplex>, DialFailure> {
     let secured = async {
         let is_routed = may_be_routed(remote);
         let verifier = tls::verifier(move |server| {
@@ -62,24 +62,27 @@ pub(super) async fn dial(
         Ok(Err(error)) => error,
         Err(_) => io::ErrorKind::TimedOut.into(),
     };
-    Err(
-        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(Error::InvalidCertificate(_)) if may_be_routed(remote) => {
-                "its certificate is not trusted; check the name, or set SSL_CERT_FILE to a file \
+    let tls_error: Option<&Error> = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let reason = match tls_error {
+        Some(Error::InvalidCertificate(_)) if may_be_routed(remote) => {
+            "its certificate is not trusted; check the name, or set SSL_CERT_FILE to a file \
                  from `muster cert root`"
-                    .to_owned()
-            }
-            Some(Error::AlertReceived(_)) if needs_leader => {
-                "it has no leader, or is not of the token's cluster; run `muster status` there"
-                    .to_owned()
-            }
-            Some(_) => "this is not the access port of the token's cluster, so the token was not \
+                .to_owned()
+        }
+        Some(Error::AlertReceived(_)) if needs_leader => {
+            "it has no leader, or is not of the token's cluster; run `muster status` there"
+                .to_owned()
+        }
+        Some(_) => "this is not the access port of the token's cluster, so the token was not \
                         sent; check the address and the token"
-                .to_owned(),
-            None => format!(
-                "cannot connect: {error}; check that the manager runs, and that \
+            .to_owned(),
+        None => format!(
+            "cannot connect: {error}; check that the manager runs, and that \
                  `muster cluster update --access-port` has opened this port"
-            ),
-        },
-    )
+        ),
+    };
+    Err(DialFailure {
+        reason,
+        may_lack_leader: needs_leader && matches!(tls_error, Some(Error::AlertReceived(_))),
+    })
 }
