@@ -12,3 +12,5 @@ pub mod restore;
 mod seal;
 mod secret;
 pub mod store;
+
+pub use secret::SecretFlags;

@@ -5,6 +5,7 @@ pub mod inspect;
 pub mod rotate_keys;
 pub mod routing;
 pub mod update;
+pub mod upgrade;
 
 use clap::Subcommand;
 use muster_proto::v1;
@@ -18,6 +19,7 @@ pub enum Command {
     Inspect(inspect::Args),
     RotateKeys(rotate_keys::Args),
     Update(Box<update::Args>),
+    Upgrade(Box<upgrade::Args>),
 }
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
@@ -26,6 +28,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Inspect(args) => inspect::run(args, context).await,
         Command::RotateKeys(args) => rotate_keys::run(args, context).await,
         Command::Update(args) => update::run(*args, context).await,
+        Command::Upgrade(args) => upgrade::run(*args, context).await,
     }
 }
 
