@@ -24,7 +24,7 @@ use crate::{
 /// List the nodes of the cluster
 ///
 /// A star after the id marks the current node. `muster node inspect --pretty` shows more about a
-/// problem. While nodes run different versions, the table has the column VERSION.
+/// problem.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster node ls
@@ -40,7 +40,7 @@ pub struct Args {
     pub filter: Vec<Filter>,
     #[command(flatten)]
     pub shape: ListFlags,
-    /// Show full ids, and also role, engine, version and last contact
+    /// Show full ids, and also role, engine and last contact
     #[arg(long)]
     pub no_trunc: bool,
 }
@@ -69,14 +69,15 @@ const COLUMNS: &[Column] = &[
 /// Maximum number of nodes for each version in the line about an upgrade.
 const NAMES_MAX: usize = 8;
 
-/// Titles of the table without `--no-trunc`, which fits a terminal of 100 columns.
-const SHORT_TITLES: [&str; 6] = [
+/// Titles of the table without `--no-trunc`, which fits a terminal of 110 columns.
+const SHORT_TITLES: [&str; 7] = [
     "ID",
     "HOSTNAME",
     "STATUS",
     "AVAILABILITY",
     "MANAGER STATUS",
     "ADDRESS",
+    "VERSION",
 ];
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -106,7 +107,6 @@ fn list(
     truncate: Truncate,
     now: Timestamp,
 ) -> List {
-    let has_several_versions = by_version(nodes).len() > 1;
     let mut nodes: Vec<&NodeView> = nodes.iter().filter(|node| passes(node, filters)).collect();
     nodes.sort_by_key(|node| (node.hostname(), &node.id));
     let rows = nodes.iter().map(|node| row(node, own, now));
@@ -115,16 +115,8 @@ fn list(
     match truncate {
         Truncate::Full => list,
         Truncate::Short => {
-            let mut titles = SHORT_TITLES.map(str::to_owned).to_vec();
-            titles.extend(has_several_versions.then(|| "VERSION".to_owned()));
-            let mut table = vec![titles];
-            for node in nodes {
-                let mut cells = short_row(node, own, now);
-                if has_several_versions {
-                    cells.push(version(node).unwrap_or_default().to_owned());
-                }
-                table.push(cells);
-            }
+            let mut table = vec![SHORT_TITLES.map(str::to_owned).to_vec()];
+            table.extend(nodes.iter().map(|node| short_row(node, own, now)));
             list.with_table(table)
         }
     }
@@ -175,6 +167,7 @@ fn short_row(node: &NodeView, own: Option<&str>, now: Timestamp) -> Vec<String> 
         node.availability.to_string(),
         node.manager_status().to_string(),
         node.address.clone(),
+        version(node).unwrap_or_default().to_owned(),
     ]
 }
 

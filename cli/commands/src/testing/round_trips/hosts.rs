@@ -194,22 +194,22 @@ fn managers_in_every_state() {
     "#]].assert_eq(&shown(&run(world.clone(), "node ls --no-trunc")));
     let short = run(world.clone(), "node ls");
     assert!(
-        short.stdout.lines().all(|line| line.chars().count() <= 100),
+        short.stdout.lines().all(|line| line.chars().count() <= 110),
         "{}",
         short.stdout
     );
     expect![[r#"
-        ID               HOSTNAME   STATUS               AVAILABILITY   MANAGER STATUS   ADDRESS
-        d10000000000 *   host1      Ready                Active         Leader           10.0.0.1:7377
-        da0000000000     host10     Ready, port closed   Active                          10.0.0.10:7377
-        d20000000000     host2      Ready                Active         Reachable        10.0.0.2:7377
-        d30000000000     host3      Ready                Active         Unreachable      10.0.0.3:7377
-        d40000000000     host4      Ready                Active         Learner          10.0.0.4:7377
-        d50000000000     host5      Ready                Active         Learner          10.0.0.5:7377
-        d60000000000     host6      Ready                Active                          10.0.0.6:7377
-        d70000000000     host7      Ready                Active         Leaving          10.0.0.7:7377
-        d80000000000     host8      Down                 Active                          10.0.0.8:7377
-        d90000000000     host9      Down 12 minutes      Active                          10.0.0.9:7377
+        ID               HOSTNAME   STATUS               AVAILABILITY   MANAGER STATUS   ADDRESS          VERSION
+        d10000000000 *   host1      Ready                Active         Leader           10.0.0.1:7377    0.1.0
+        da0000000000     host10     Ready, port closed   Active                          10.0.0.10:7377   0.1.0
+        d20000000000     host2      Ready                Active         Reachable        10.0.0.2:7377    0.1.0
+        d30000000000     host3      Ready                Active         Unreachable      10.0.0.3:7377    0.1.0
+        d40000000000     host4      Ready                Active         Learner          10.0.0.4:7377    0.1.0
+        d50000000000     host5      Ready                Active         Learner          10.0.0.5:7377    0.1.0
+        d60000000000     host6      Ready                Active                          10.0.0.6:7377    0.1.0
+        d70000000000     host7      Ready                Active         Leaving          10.0.0.7:7377    0.1.0
+        d80000000000     host8      Down                 Active                          10.0.0.8:7377    0.1.0
+        d90000000000     host9      Down 12 minutes      Active                          10.0.0.9:7377    0.1.0
         exit code 0
     "#]]
     .assert_eq(&shown(&short));

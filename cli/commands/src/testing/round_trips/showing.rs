@@ -177,8 +177,8 @@ fn nodes() {
     check(
         "node ls",
         expect![[r#"
-            ID               HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ADDRESS
-            d10000000000 *   host1      Ready     Active         Leader           10.0.0.1:7377
+            ID               HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ADDRESS         VERSION
+            d10000000000 *   host1      Ready     Active         Leader           10.0.0.1:7377   0.1.0
             exit code 0
         "#]],
     );

@@ -313,7 +313,7 @@ fn during_an_upgrade_the_nodes_are_listed_with_their_versions() {
     let description = upgraded.description.as_mut().expect("a description");
     description.muster_version = "0.2.0".to_owned();
     state.nodes = vec![first];
-    assert!(!run(state.clone(), "node ls").stdout.contains("VERSION"));
+    assert!(run(state.clone(), "node ls").stdout.contains("0.1.0"));
 
     state.nodes.push(upgraded);
     let listed = run(state.clone(), "node ls").stdout;
