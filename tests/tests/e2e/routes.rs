@@ -2,6 +2,7 @@
 
 mod changes;
 mod peers;
+mod sign_in;
 
 use std::{fs, path::Path, sync::atomic::AtomicBool, thread};
 
