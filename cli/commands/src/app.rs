@@ -141,7 +141,7 @@ enum Command {
     /// Log the cluster in to registries, for pulls of private images
     #[command(subcommand)]
     Registry(registry::Command),
-    /// Show and change the settings of the cluster
+    /// Set up and upgrade a cluster, and change its settings
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Manage the clusters that you reach from this machine
@@ -419,6 +419,16 @@ impl App {
                         .variable("MUSTER_HOST")
                         .is_none_or(|host| host.is_empty()) =>
             {
+                Ok(Host::usual())
+            }
+            Command::Cluster(cluster::Command::Setup(_)) => {
+                if given.is_some() || self.context.is_some() {
+                    return Err(Error::Usage(
+                        "this command works on the hosts that it names; leave --host and --context out, and name \
+                         its context with --name"
+                            .to_owned(),
+                    ));
+                }
                 Ok(Host::usual())
             }
             Command::Context(contexts::Command::Show) => choose(),

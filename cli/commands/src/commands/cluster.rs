@@ -1,9 +1,14 @@
-//! `muster cluster …`: shows and changes cluster-wide settings.
+//! `muster cluster …`: sets up and upgrades a cluster, and shows and changes its settings.
 
 pub mod check;
+pub mod facts;
 pub mod inspect;
+pub mod install;
+pub mod packages;
 pub mod rotate_keys;
 pub mod routing;
+pub mod setup;
+pub mod shell;
 pub mod update;
 pub mod upgrade;
 
@@ -18,6 +23,7 @@ pub enum Command {
     Check(check::Args),
     Inspect(inspect::Args),
     RotateKeys(rotate_keys::Args),
+    Setup(Box<setup::Args>),
     Update(Box<update::Args>),
     Upgrade(Box<upgrade::Args>),
 }
@@ -27,6 +33,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Check(args) => check::run(args, context).await,
         Command::Inspect(args) => inspect::run(args, context).await,
         Command::RotateKeys(args) => rotate_keys::run(args, context).await,
+        Command::Setup(args) => setup::run(*args, context).await,
         Command::Update(args) => update::run(*args, context).await,
         Command::Upgrade(args) => upgrade::run(*args, context).await,
     }

@@ -1,0 +1,148 @@
+//! Checks that the hosts reach each other's ports for nodes before anything is installed, and prints the commands for
+//! their firewalls.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use muster_types::{
+    node::{NodeState, PORT_DEFAULT},
+    parse::{self, Address},
+};
+
+use super::{PARALLEL_MAX, Target, firewall, plan::InspectedHost};
+use crate::{
+    commands::cluster::facts::Firewall, context::BatchOutcome, error::Error, out::Out,
+    view::NodeView,
+};
+
+const SCRIPT: &str = include_str!("probe.sh");
+
+/// A node of the planned cluster.
+#[derive(Debug)]
+struct Peer {
+    name: String,
+    address: Address,
+    is_new: bool,
+    /// Only known for a host on the command line.
+    firewall: Option<Firewall>,
+}
+
+impl Peer {
+    fn port(&self) -> u16 {
+        self.address.port.unwrap_or(PORT_DEFAULT)
+    }
+}
+
+/// `nodes` are those that the cluster has already.
+pub(super) async fn check(
+    targets: &[Target],
+    hosts: &[InspectedHost],
+    nodes: &[NodeView],
+    out: &mut Out,
+) -> Result<(), Error> {
+    if !targets.iter().any(|target| target.step.is_new()) {
+        return Ok(());
+    }
+    let peers = peers(targets, hosts, nodes)?;
+    let blocked: Vec<Vec<usize>> = stream::iter(targets.iter().enumerate())
+        .map(|(index, target)| probe(target, index, &peers))
+        .buffered(PARALLEL_MAX)
+        .try_collect()
+        .await?;
+
+    let mut batch = BatchOutcome::default();
+    for (index, peer) in peers.iter().enumerate() {
+        let source = blocked.iter().position(|paths| paths.contains(&index));
+        if let Some(kind) = &peer.firewall
+            && (peer.is_new || source.is_some())
+        {
+            let others = peers.iter().filter(|other| other.address != peer.address);
+            let others: Vec<_> = others.map(|other| other.address.ip()).collect();
+            out.note(firewall::instructions(
+                &peer.name,
+                kind,
+                peer.port(),
+                &others,
+            ));
+        }
+        if let Some(source) = source {
+            batch.note(Err(unreachable(&peers[source], peer)), out)?;
+        }
+    }
+    batch.outcome()
+}
+
+/// Returns the named hosts in their order, and then the other nodes that are up.
+fn peers(
+    targets: &[Target],
+    hosts: &[InspectedHost],
+    nodes: &[NodeView],
+) -> Result<Vec<Peer>, Error> {
+    let mut peers = Vec::new();
+    for (target, host) in targets.iter().zip(hosts) {
+        peers.push(Peer {
+            name: host.name.clone(),
+            address: host.address()?,
+            is_new: target.step.is_new(),
+            firewall: host.facts.firewall.clone(),
+        });
+    }
+    for node in nodes {
+        let mut members = hosts.iter().filter_map(|host| host.member.as_ref());
+        let is_named = members.any(|member| member.node_id == node.id);
+        if !is_named
+            && node.state == NodeState::Ready
+            && let Ok(address) = parse::address(&node.address)
+        {
+            peers.push(Peer {
+                name: format!("node {}", node.hostname()),
+                address,
+                is_new: false,
+                firewall: None,
+            });
+        }
+    }
+    Ok(peers)
+}
+
+/// Returns the indexes of the peers that `peers[source]` cannot reach. Paths between members are not probed.
+async fn probe(target: &Target, source: usize, peers: &[Peer]) -> Result<Vec<usize>, Error> {
+    let destinations: Vec<usize> = (0..peers.len())
+        .filter(|&index| index != source && (peers[source].is_new || peers[index].is_new))
+        .collect();
+    if destinations.is_empty() {
+        return Ok(Vec::new());
+    }
+    let words = |index: usize| {
+        [
+            peers[index].address.host.clone(),
+            peers[index].port().to_string(),
+        ]
+    };
+    let args: Vec<String> = destinations.iter().copied().flat_map(words).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let output = target.shell.run(SCRIPT, &args).await?;
+    Ok(destinations
+        .into_iter()
+        .filter(|&index| output.lines().any(|line| line == words(index).join(" ")))
+        .collect())
+}
+
+fn unreachable(source: &Peer, destination: &Peer) -> Error {
+    let port = destination.port();
+    let next_step = if destination.firewall.is_some() {
+        "open its firewall with the commands above, and run this command again".to_owned()
+    } else if destination.is_new {
+        format!(
+            "open TCP port {port} between the hosts, or name an address that the others reach with \
+             --advertise-addr {}=ADDRESS",
+            destination.name
+        )
+    } else {
+        format!("open TCP port {port} between the hosts, and run this command again")
+    };
+    Error::Failed(format!(
+        "{} cannot reach {} at {}, so no host was changed; {next_step}",
+        source.name,
+        destination.name,
+        destination.address.clone().or_port(port)
+    ))
+}
