@@ -54,6 +54,7 @@ mod host_paths;
 mod hosts;
 mod images;
 mod import;
+mod installation;
 mod interrupted_operations;
 mod ipv6;
 mod jobs;

@@ -34,6 +34,10 @@ echo "127.0.0.1 localhost $NAME" >/etc/hosts
 for unit in systemd-{binfmt,firstboot,modules-load,pstore,sysctl}.service systemd-journald-audit.socket {getty,timers}.target; do
     ln -sf /dev/null "/etc/systemd/system/$unit"
 done
+# A sandbox sets this for a test with relaxed timers.
+if [ -n "${MUSTER_ELECTION_TIMEOUT:-}" ]; then
+    echo "DefaultEnvironment=MUSTER_ELECTION_TIMEOUT=$MUSTER_ELECTION_TIMEOUT" >>/etc/systemd/system.conf
+fi
 
 # `admin` may use sudo. `guest` needs a password for that.
 for user in admin guest; do useradd --create-home --shell /bin/bash "$user"; done
