@@ -51,6 +51,7 @@ pub struct Args {
     /// Address for ssh of a node that the context does not reach, as USER@HOST or USER@HOST:PORT
     ///
     /// Without a context, these hosts choose the cluster, and one of them must be a manager.
+    /// --trust-new-hosts applies only to the hosts that are named here.
     #[arg(value_name = "HOST")]
     pub hosts: Vec<SshAddress>,
     #[command(flatten)]
@@ -97,15 +98,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let cluster = daemon.cluster().await?;
     let nodes = daemon.nodes().await?;
     plan::check_versions(&nodes, target, env!("CARGO_PKG_VERSION"))?;
-    let hosts = hosts::of_nodes(
-        &cluster.id,
-        &nodes,
-        named,
-        &context.host,
-        args.ssh,
-        context.out,
-    )
-    .await?;
+    let hosts = hosts::of_nodes(&cluster.id, &nodes, named, &context.host, context.out).await?;
     let pending = pending_hosts(&nodes, &hosts, &mut packages, context.out).await?;
 
     let has_concerns = show_breaks(&daemon, &cluster, &nodes, context.out).await?;

@@ -105,7 +105,6 @@ pub(super) async fn of_nodes(
     nodes: &[NodeView],
     named: Vec<NodeHost>,
     managers: &Host,
-    flags: SshFlags,
     out: &mut Out,
 ) -> Result<BTreeMap<String, NodeHost>, Error> {
     let mut hosts: BTreeMap<String, NodeHost> = BTreeMap::new();
@@ -130,7 +129,7 @@ pub(super) async fn of_nodes(
         hosts.insert(host.member.node_id.clone(), host);
     }
     let others = nodes.iter().filter(|node| !hosts.contains_key(&node.id));
-    let searches = stream::iter(others).map(|node| find(node, managers, flags));
+    let searches = stream::iter(others).map(|node| find(node, managers));
     let results: Vec<_> = searches.buffered(LOGINS_MAX).collect().await;
     for host in collect(results, out)? {
         hosts.insert(host.member.node_id.clone(), host);
@@ -138,8 +137,9 @@ pub(super) async fn of_nodes(
     Ok(hosts)
 }
 
-/// Inspects a node that the user has not named.
-async fn find(node: &NodeView, managers: &Host, flags: SshFlags) -> Result<NodeHost, Error> {
+/// Inspects a node that the user has not named. It accepts no new ssh key, because a private address may lead to a
+/// stranger from the user's network.
+async fn find(node: &NodeView, managers: &Host) -> Result<NodeHost, Error> {
     let name = node.hostname();
     let advertised = node
         .address
@@ -152,7 +152,7 @@ async fn find(node: &NodeView, managers: &Host, flags: SshFlags) -> Result<NodeH
             "the ssh address of {name} is unknown; add it to this command as USER@HOST"
         )));
     };
-    match inspect(&address, flags).await {
+    match inspect(&address, SshFlags::default()).await {
         Ok(host) if host.member.node_id == node.id => Ok(host),
         Ok(_) => Err(Error::Failed(format!(
             "{address} is another host than {name}; add the address of {name} to this command as USER@HOST"
@@ -162,7 +162,7 @@ async fn find(node: &NodeView, managers: &Host, flags: SshFlags) -> Result<NodeH
             node.id
         ))),
         Err(error) => Err(Error::Failed(format!(
-            "{name}: {error}\nif it has another address for ssh, add that to this command as USER@HOST"
+            "{name}: {error}\nif it has another address or a new ssh key, add it to this command as USER@HOST"
         ))),
     }
 }
