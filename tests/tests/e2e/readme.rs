@@ -1,4 +1,4 @@
-//! Runs the commands of `README.md`, and of two sections of other pages, on test hosts that have no route out.
+//! Runs the commands of `README.md`, and of three sections of other pages, on test hosts that have no route out.
 //!
 //! Each section with commands has a test. The hosts have their own addresses and paths, and stand-ins
 //! for the images that a reader pulls or builds.
@@ -17,12 +17,14 @@ use muster_tests::{
 use serde_json::json;
 
 const README: &str = include_str!("../../../README.md");
-const PRODUCTION: &str = include_str!("../../../docs/production.md");
+const SETUP: &str = include_str!("../../../docs/setup.md");
+const SHOP: &str = include_str!("../../../deploy/examples/shop/README.md");
 const TESTING: &str = include_str!("../../../docs/development/testing.md");
 
+const BY_HAND: &str = "By hand";
 const SERVICE: &str = "Run a service";
 const PROJECT: &str = "Run a Compose project";
-const QUICK_START: &str = "Set up three hosts";
+const QUICK_START: &str = "Run it";
 const MORE_COMMANDS: &str = "A daemon from the source tree";
 
 /// Beginnings of the commands that are run. Others might change the machine.
@@ -36,6 +38,7 @@ const RUN: &[&str] = &[
     "mkdir secrets",
     "openssl ",
     "for name in postgres ",
+    "for version in 1.0.0 ",
 ];
 
 /// Commands that are not run, and what covers them instead.
@@ -43,10 +46,9 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("sudo apt install build-essential", "tests/install"),
     ("deploy/package.sh ", "tests/hosts/run.sh"),
     (
-        "sudo apt install ./target/dist/muster_",
-        "tests/hosts/run.sh",
+        "muster cluster setup ",
+        "its own tests; here the cluster is formed by hand",
     ),
-    ("apt install ./muster_", "tests/hosts/run.sh"),
     ("apt install mmdebstrap ", "the images of the shop's test"),
     ("./images.sh ", "the images of the shop's test"),
     ("cargo run -- demo", "the demo's test"),
@@ -88,7 +90,8 @@ fn commands() -> Vec<ReadmeCommand> {
     let mut section = "";
     let mut lines = README
         .lines()
-        .chain(section_lines(PRODUCTION, QUICK_START))
+        .chain(section_lines(SETUP, BY_HAND))
+        .chain(section_lines(SHOP, QUICK_START))
         .chain(section_lines(TESTING, MORE_COMMANDS));
     while let Some(line) = lines.next() {
         assert!(!line.contains("```"), "indent the README's code blocks");
@@ -136,7 +139,7 @@ impl ReadmeCommand {
     }
 
     fn is_run(&self) -> bool {
-        [SERVICE, PROJECT, QUICK_START, MORE_COMMANDS].contains(&self.section)
+        [BY_HAND, SERVICE, PROJECT, QUICK_START, MORE_COMMANDS].contains(&self.section)
             && RUN.iter().any(|start| self.script.starts_with(start))
             && !self.is_excused()
     }
@@ -194,6 +197,15 @@ impl Shell {
             shell.substitute(&format!("10.0.0.{}", host + 1), &address.to_string());
             shell.daemons.push(daemon);
         }
+        shell
+    }
+
+    /// Starts three hosts, and forms their cluster with the manual's commands.
+    fn start_cluster() -> Self {
+        let mut shell = Self::start(3, false);
+        // Doctor exits with 1 if this machine lacks something that a production host needs.
+        shell.substitute("muster doctor", "muster doctor || [ $? = 1 ]");
+        shell.run_section(BY_HAND);
         shell
     }
 
@@ -292,7 +304,7 @@ fn every_command_is_run_or_accounted_for() {
 #[muster_lab::test(full(embedded))]
 fn the_readme_leads_from_three_hosts_to_a_project_with_https_and_backups() {
     require!(present());
-    let mut shell = Shell::start(3, false);
+    let mut shell = Shell::start_cluster();
     for image in ["nginx:1.28", "nginx:1.29", "postgres:17"] {
         let archive = shell.write_stand_in(image);
         for daemon in &shell.daemons {
@@ -304,8 +316,8 @@ fn the_readme_leads_from_three_hosts_to_a_project_with_https_and_backups() {
     shell.substitute("/mnt/backups", &store.to_string_lossy());
     // A reader does not type as fast as a certificate is issued.
     shell.substitute("curl ", "curl --fail --retry 5 --retry-all-errors ");
-    assert_eq!(shell.run_section(SERVICE).len(), 1);
     assert_eq!(shell.run_section(PROJECT).len(), 1);
+    assert_eq!(shell.run_section(SERVICE).len(), 1);
     assert!(shell.run(0, "muster service ls").contains("5/5"));
     let said = shell.run(0, "muster status");
     assert!(said.starts_with("all is well"), "{said}");
@@ -315,17 +327,16 @@ fn the_readme_leads_from_three_hosts_to_a_project_with_https_and_backups() {
 #[muster_lab::test(gate(embedded))]
 fn the_quick_start_deploys_and_updates_the_shop() {
     require!(present());
-    let mut shell = Shell::start(3, false);
+    let mut shell = Shell::start_cluster();
     for image in ["nginx", "api", "worker", "postgres", "redis"] {
         shell.write_stand_in(&format!("shop/{image}:1.0.0"));
     }
     shell.write_stand_in("shop/api:2.0.0");
+    shell.write_stand_in("shop/api:3.0.0");
     let archives = shell.hosts.dir().display().to_string();
     shell.substitute("/var/tmp/shop", &archives);
     let documents = repository().join("deploy");
     shell.substitute("/usr/share/doc/muster", &documents.to_string_lossy());
-    // Doctor exits with 1 if this machine lacks something that a production host needs.
-    shell.substitute("muster doctor", "muster doctor || [ $? = 1 ]");
     // The working tree may have the secrets of a local deployment.
     shell.substitute("mkdir secrets", "mkdir -p secrets");
 
