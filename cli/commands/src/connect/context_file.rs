@@ -196,8 +196,8 @@ impl ContextFile {
             return Ok(());
         }
         Err(Error::Failed(format!(
-            "context {name} belongs to another cluster; to add hosts to it, name one of its managers first; for another \
-             cluster, choose a name with --name, or run `muster context rm {name}`"
+            "context {name} belongs to another cluster; to add hosts to it, name one of its managers first; \
+             for another cluster, choose a name with --name, or run `muster context rm {name}`"
         )))
     }
 
