@@ -6,7 +6,7 @@ serve_the_project() {
     run "${setup[@]}" --dry-run
     shows "nothing was changed"
     are_empty a b c
-    equal "" "$(muster context ls --quiet | grep -vx default)"
+    equal default "$(muster context ls --quiet)"
 
     local began=$SECONDS
     run "${setup[@]}"

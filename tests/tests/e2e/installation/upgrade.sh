@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154
 # Scenarios of `muster cluster upgrade`. laptop.sh runs first. `released` has the packages of version 0.3.0.
 
-upgrade=(muster cluster upgrade --package dist --key-file backup.key --trust-new-hosts)
+upgrade=(muster cluster upgrade --package dist --key-file backup.key)
 
 # a, b and c are locked managers, and run the tasks. c was installed from the archive.
 form_the_released_cluster() {
@@ -19,7 +19,8 @@ form_the_released_cluster() {
     for server in a b c; do eventually curl --fail --silent --max-time 10 "http://$server:8000/"; done
 
     head -c 32 /dev/urandom >backup.key
-    ssh -oStrictHostKeyChecking=accept-new root@a true
+    # The context names only a. The command finds the others at the addresses of their nodes.
+    ssh-keyscan a "$(address a)" "$(address b)" "$(address c)" "$(address d)" >~/.ssh/known_hosts 2>/dev/null
     muster context add production ssh://root@a
     muster context use production
     eventually has_three_voters
