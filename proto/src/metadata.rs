@@ -25,6 +25,10 @@ pub const NEXT_MANAGER_METADATA: &str = "muster-next-manager";
 /// join with others.
 pub const NOT_AS_SUCH_METADATA: &str = "muster-not-as-such";
 
+/// Metadata of an `Info` request that needs only the membership. The daemon then does not query its engine, which may
+/// take seconds. It is not a field, because the access port drops the fields of this request.
+pub const MEMBERSHIP_ONLY_METADATA: &str = "muster-membership-only";
+
 /// Metadata of a rejection that came before anything was done.
 pub const UNTOUCHED_METADATA: &str = "muster-untouched";
 

@@ -27,6 +27,7 @@ use muster_proto::v1::{
 };
 use tonic::{
     codegen::http::Uri,
+    metadata::MetadataValue,
     transport::{Channel, Endpoint},
 };
 
@@ -35,7 +36,7 @@ use dial::{DIAL_TIMEOUTS, DialError};
 
 pub use consent::Consent;
 pub use host::{Host, UserMachine, socket};
-use muster_proto::access_token::Bearer;
+use muster_proto::{access_token::Bearer, metadata::MEMBERSHIP_ONLY_METADATA};
 pub use retrying::RetryingChannel;
 use tonic::body::Body;
 use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
@@ -242,6 +243,18 @@ impl Daemon {
     ) -> v1::cluster_images_client::ClusterImagesClient<RetryingChannel> {
         v1::cluster_images_client::ClusterImagesClient::new(self.retrying())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns this host's part in its cluster, or `None` if it is in none. `quorum` requests the field `leaderless`.
+    pub(crate) async fn membership(&self, quorum: bool) -> Result<Option<v1::Member>, Error> {
+        let mut request = tonic::Request::new(v1::InfoRequest {
+            state_digest: false,
+            quorum,
+        });
+        request
+            .metadata_mut()
+            .insert(MEMBERSHIP_ONLY_METADATA, MetadataValue::from_static("1"));
+        Ok(self.local().info(request).await?.into_inner().membership)
     }
 
     /// Returns a client for requests about this host.

@@ -9,8 +9,6 @@ use std::{
     path::Path,
 };
 
-use muster_proto::v1;
-
 use crate::{
     connect::{self, Host},
     context::Context,
@@ -81,20 +79,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         path.to_owned()
     };
     if args.needs_leader {
-        let host = context
-            .connect()
-            .await?
-            .local()
-            .info(v1::InfoRequest {
-                state_digest: false,
-                quorum: true,
-            })
-            .await?
-            .into_inner();
-        if host
-            .membership
-            .is_none_or(|member| !member.manager || member.leaderless || member.locked)
-        {
+        let membership = context.connect().await?.membership(true).await?;
+        if membership.is_none_or(|member| !member.manager || member.leaderless || member.locked) {
             return Err(Error::Failed(
                 "this host is not a manager with a leader; run `muster status` there".to_owned(),
             ));

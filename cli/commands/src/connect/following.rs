@@ -17,7 +17,7 @@ use super::{
 };
 use crate::environment::{CommandEnvironment, ProcessEnvironment};
 
-/// Maximum time for a daemon to describe itself. It queries its engine for that.
+/// Maximum time for a daemon to report its membership.
 const INFO_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time for the list of nodes, which needs a leader.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,9 +61,8 @@ impl FollowedContext {
         daemon: Daemon,
         is_only: bool,
     ) -> Result<(), String> {
-        let mut local = daemon.local();
-        let member = match timeout(INFO_TIMEOUT, local.info(v1::InfoRequest::default())).await {
-            Ok(Ok(response)) => response.into_inner().membership,
+        let member = match timeout(INFO_TIMEOUT, daemon.membership(false)).await {
+            Ok(Ok(member)) => member,
             // The certificate has identified the server. The command's own request reports a token that is rejected.
             Ok(Err(_)) | Err(_) if !remote.is_ssh => return Ok(()),
             Ok(Err(_)) | Err(_) => {

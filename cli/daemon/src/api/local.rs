@@ -5,6 +5,7 @@ use std::{future::Future, sync::Arc};
 use anyhow::anyhow;
 use muster_manager::membership::leaderless::LeaderlessReport;
 use muster_proto::{
+    metadata::MEMBERSHIP_ONLY_METADATA,
     unlock_key::UnlockKey,
     v1::{self, local_server::Local},
 };
@@ -164,26 +165,29 @@ impl Local for Service {
         &self,
         request: Request<v1::InfoRequest>,
     ) -> Result<Response<v1::InfoResponse>, Status> {
+        let leaderless = if request.get_ref().quorum {
+            self.host.leaderless().await
+        } else {
+            None
+        };
+        if request.metadata().contains_key(MEMBERSHIP_ONLY_METADATA) {
+            let member = self.host.announced().map_err(|error| rejected(&error))?;
+            return Ok(Response::new(v1::InfoResponse {
+                membership: member.map(|member| membership(member, leaderless)),
+                ..v1::InfoResponse::default()
+            }));
+        }
         let (member, view, engine) = self
             .host
             .describe()
             .await
             .map_err(|error| rejected(&error))?;
         let settings = self.host.settings();
-        let v1::InfoRequest {
-            state_digest,
-            quorum,
-        } = request.into_inner();
-        let state = if state_digest {
+        let state = if request.get_ref().state_digest {
             self.host
                 .state_digest()
                 .await
                 .map_err(|error| rejected(&error))?
-        } else {
-            None
-        };
-        let leaderless = if quorum {
-            self.host.leaderless().await
         } else {
             None
         };

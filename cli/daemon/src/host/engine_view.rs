@@ -54,7 +54,7 @@ impl Host {
     }
 
     /// Returns the announced membership. The member itself is locked for as long as a `join` waits.
-    fn announced(&self) -> anyhow::Result<Option<Membership>> {
+    pub(crate) fn announced(&self) -> anyhow::Result<Option<Membership>> {
         let announced = self.changed.borrow().clone();
         let clone_notice = self.cloned_identity().map(|cloned| cloned.notice());
         Ok(match announced {
