@@ -44,6 +44,14 @@ pub(super) async fn info(daemon: &Daemon) -> Result<v1::InfoResponse, Error> {
 
 async fn inspect(address: &SshAddress, flags: SshFlags) -> Result<NodeHost, Error> {
     let (shell, facts) = Shell::open(address, flags).await?;
+    // Only a daemon can confirm which node a host is, so nothing is installed without one.
+    if !facts.is_running && facts.is_interrupted {
+        return Err(Error::Failed(format!(
+            "an installation on {address} has not finished, and no daemon runs there; repair what its \
+             /var/cache/muster-install/log reports, start the daemon with `systemctl restart muster` or install the \
+             package by hand, and repeat this command"
+        )));
+    }
     if !facts.is_running {
         return Err(Error::Failed(format!(
             "no muster daemon runs on {address}; start it there with `systemctl start muster`, or read why it fails \
