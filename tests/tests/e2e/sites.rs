@@ -3,7 +3,7 @@
 use muster_lab::require;
 use muster_tests::{
     binary, busybox, engine,
-    laptop::{Laptop, NODES, PYTHON},
+    laptop::{Background, Laptop, NODES, PYTHON},
     next_steps,
 };
 
@@ -26,6 +26,60 @@ fn client(url: &str) -> String {
             curl -skm 5 --connect-to ::$host: {url} >/dev/null || true; sleep 0.5
         done; done"
     )
+}
+
+const SHOP_TASK: &str = "admin service ps -q shop";
+
+/// A site that an earlier release has started, with a visitor and a record of all problems during the upgrade.
+pub(crate) struct UpgradedSite {
+    task: String,
+    visitor: Background,
+    recorder: Background,
+}
+
+impl UpgradedSite {
+    pub(crate) fn start(laptop: &Laptop) -> Self {
+        laptop.write("shop.sh", SHOP);
+        laptop.ok(
+            r#"admin service create -q --name shop --route shop.test:80,tls=off -p 8080:80 --update-monitor 1ms \
+                -e STATUS=200 app:1 sh -c "$(cat shop.sh)""#,
+        );
+        laptop.until("curl -fsm 5 -H Host:shop.test http://$HOST1/cgi-bin/order");
+        let record = "for _ in $(seq 300); do admin status --format '{{.Kind}}' >>kinds || true; sleep 1; done";
+        Self {
+            task: laptop.ok(SHOP_TASK),
+            visitor: laptop.spawn(NODES, &client("http://shop.test/cgi-bin/order")),
+            recorder: laptop.spawn(NODES, record),
+        }
+    }
+
+    /// Checks that the upgrade has raised no false problem, and that the task from before it is watched now.
+    pub(crate) fn assert_watched(self, laptop: &Laptop) {
+        drop(self.visitor);
+        drop(self.recorder);
+        let kinds = laptop.ok("sort -u kinds");
+        assert!(!kinds.is_empty(), "the recorder has seen no problem at all");
+        for kind in [
+            "route-failing",
+            "port-refused",
+            "node-cloned",
+            "node-degraded",
+            "disk-failed",
+            "clock-",
+            "session-rejected",
+        ] {
+            assert!(!kinds.contains(kind), "{kinds}");
+        }
+
+        laptop.ok("admin service update -d --publish-rm 80 --publish-add 8081:81 shop");
+        let _customer = laptop.spawn(NODES, &client("'http://shop.test/cgi-bin/order?500'"));
+        for kind in ["port-refused", "route-failing"] {
+            laptop.until(&format!(
+                "(admin status --format '{{{{.Kind}}}} {{{{.Subject}}}}' || true) | grep -x '{kind} shop'"
+            ));
+        }
+        assert_eq!(laptop.ok(SHOP_TASK), self.task);
+    }
 }
 
 #[muster_lab::test(full(embedded))]

@@ -279,6 +279,7 @@ fn writers_of_the_previous_release_keep_running_and_are_named_after_the_upgrade(
         create workers --mount source=uploads,target=/data app:1; admin service scale -q workers=2
         create web --mount source=web,target=/data --update-order start-first app:1",
     );
+    let site = crate::sites::UpgradedSite::start(&laptop);
     let tasks = "admin service ps -q -f desired-state=running kv tool workers web | sort";
     let before = laptop.ok(tasks);
     let kinds = "(admin status --format '{{.Kind}}' || true) | sort | xargs";
@@ -304,6 +305,7 @@ fn writers_of_the_previous_release_keep_running_and_are_named_after_the_upgrade(
     next_steps::problem(&laptop.cluster, "replicas-share-data").follow(LABEL);
     next_steps::problem(&laptop.cluster, "writer-starts-first").follow("stop-first");
     laptop.until("admin status");
+    site.assert_watched(&laptop);
 }
 
 #[muster_lab::test(full(embedded), lease = 5)]
