@@ -1,5 +1,7 @@
 //! The dashboard with curl and in Chromium. The browser's steps are in `tests/browser`.
 
+mod screenshots;
+
 use muster_lab::{hosts, require, require::command};
 use muster_proto::access_token::{Bearer, SessionMask};
 use muster_tests::{
