@@ -63,7 +63,7 @@ services:
   web: {image: 'app:1', depends_on: {migrate: {condition: service_completed_successfully}}}
 ";
     let (stack, findings) = FakeInputs::of(text).stack();
-    let shown = stack.services.iter().map(|(name, service)| {
+    let modes = stack.services.iter().map(|(name, service)| {
         let spec = &service.spec;
         format!(
             "{name}: {:?}, restart {}\n",
@@ -76,7 +76,7 @@ services:
         setup: GlobalJob, restart none
         web: Replicated { replicas: 1 }, restart any
     "#]]
-    .assert_eq(&shown.collect::<String>());
+    .assert_eq(&modes.collect::<String>());
     expect![
         "compose.yml:6:38: warning: services.migrate.deploy.update_config: this has no effect, \
          because migrate runs as a job"
