@@ -139,7 +139,7 @@ type Rule = fn(&ClusterFacts) -> Subjects;
 /// The first words of an entry in the release notes, and its rule.
 const RULES: &[(&str, Rule)] = &[
     ("Data has one stack or one single service", second_writers),
-    ("A writer needs that label for", |facts| {
+    ("A writer needs the label", |facts| {
         facts.services_with(|spec| !spec.shares_data() && spec.data_of_start_first().is_some())
     }),
     ("A stack's writers on one node share", |facts| {
@@ -153,7 +153,7 @@ const RULES: &[(&str, Rule)] = &[
             spec.may_have_undeclared_data() && spec.mode.replicas() == Some(1)
         })
     }),
-    ("A service with several replicas and such", |facts| {
+    ("A service with several replicas, or a", |facts| {
         facts.services_with(|spec| {
             spec.may_have_undeclared_data() && spec.mode.replicas() != Some(1)
         })
