@@ -62,7 +62,14 @@ impl Packet<'_> {
         match field {
             // A named set.
             _ if value.starts_with('@') => Match::Maybe,
-            Field::Protocol => Match::of(value == self.protocol.to_string()),
+            Field::Protocol => {
+                // nft lists numbers on a host without /etc/protocols.
+                let number = match self.protocol {
+                    Protocol::Tcp => "6",
+                    Protocol::Udp => "17",
+                };
+                Match::of(value == number || value == self.protocol.to_string())
+            }
             Field::Port => {
                 let (first, last) = value.split_once([':', '-']).unwrap_or((value, value));
                 match (first.parse::<u16>(), last.parse()) {
@@ -374,6 +381,12 @@ mod tests {
              \tchain open {{\n\t\taccept\n\t}}\n}}\n"
         );
         Table::of_nft(&listing, packet).drops("input")
+    }
+
+    #[test]
+    fn a_protocol_may_be_listed_as_its_number() {
+        assert!(!nft_drops("meta l4proto { 6, 17 } accept", &QUERY));
+        assert!(nft_drops("meta l4proto 6 accept", &QUERY));
     }
 
     #[test]
