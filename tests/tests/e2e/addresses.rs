@@ -243,8 +243,11 @@ fn records_outlast_a_lost_provider_and_the_loss_of_all_nodes() {
     laptop.until("admin status");
 
     knot.update("add edge A 192.0.2.2");
-    laptop.ok("admin node update --public-addr 192.0.2.3 $HOST2");
+    // The leader reads the records when it has to change them.
+    laptop.ok("admin node update --availability drain $HOST2");
     next_steps::problem(&laptop.cluster, "address-conflict").follow("--adopt");
+    knot.wait_for("edge", "A", &ips(&laptop, &[1]));
+    laptop.ok("admin node update --availability active --public-addr 192.0.2.3 $HOST2");
     next_steps::problem(&laptop.cluster, "address-unreachable").follow("--no-check");
     laptop.ok("admin node update --public-addr $HOST2 $HOST2");
     laptop.ok(&format!("{ADD} --check"));
