@@ -67,10 +67,12 @@ services:
 const DOCKERFILE: &str =
     "FROM scratch\nADD root.tar /\nCOPY version /\nENV PATH=/bin\nCMD [\"serve\"]\n";
 
-/// Returns the command of the manual's CI job.
+/// Returns the command with which the manual's pipeline for GitLab deploys.
 fn recipe() -> &'static str {
-    let mut lines = include_str!("../../../../docs/access.md").lines();
-    let command = lines.find_map(|line| line.strip_prefix("- run: "));
+    let lines = include_str!("../../../../docs/ci.md").lines();
+    let command = lines
+        .filter_map(|line| line.trim().strip_prefix("- "))
+        .find(|line| line.starts_with("muster up ") && !line.contains("--dry-run"));
     command.expect("the manual has a CI job")
 }
 
@@ -88,7 +90,7 @@ fn the_ci_job_of_the_manual_ships_the_code_and_the_files_of_its_checkout() {
     ));
 
     // The checkout has the name of the repository, and not that of the stack.
-    laptop.ok("ln -s muster muster-client; cp -r shop checkout; echo 2 | tee checkout/{version,site.conf}");
+    laptop.ok("cp -r shop checkout; echo 2 | tee checkout/{version,site.conf}");
     let job = format!(
         "{BUILDAH}; export MUSTER_HOST=https://$HOST0:7443 MUSTER_TOKEN=$(<ci); cd checkout"
     );
