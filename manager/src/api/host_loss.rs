@@ -95,6 +95,7 @@ impl LossChecks {
             voters: self.handle.voters(),
             unprobed: self.handle.unprobed(&state),
             routes: self.handle.route_table(&state),
+            problems: self.handle.present_problems(&state),
             ..LossQuery::default()
         };
         let losses = self.check_with_images(&state, query).await?;

@@ -143,6 +143,7 @@ fn a_release_that_listens_at_another_port_is_rolled_back_or_reported() {
         reason.contains("nothing listens at port 82, only at") && reason.contains(":81"),
         "{reason}"
     );
+    laptop.until("(admin cluster check || true) | grep 'moved fails already'");
     problem.follow("undo the update");
     laptop.until("curl -fsm 5 http://$HOST0:8082/");
 }

@@ -59,6 +59,8 @@ pub struct LossQuery {
     pub routes: Arc<RouteTable>,
     /// Each stack with `max_loss` counts as having a current copy, if a node can keep one.
     pub assumes_copies: bool,
+    /// The present problems. They show the sites that fail although their tasks are ready.
+    pub problems: Vec<Problem>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,9 +111,11 @@ pub fn check(view: ClusterView<'_>, query: &LossQuery) -> Vec<HostLoss> {
         .nodes()
         .find(|node| view.liveness.of(node.id) == NodeState::Unknown);
     let sites = Sites::of(state, |id| query.routes.services.get(&id).map(Arc::as_ref));
+    let mut offline_sites = sites.offline_already(view);
+    offline_sites.extend(sites::failing_already(&query.problems));
     let shared = SharedFacts {
         standby_groups,
-        offline_sites: sites.offline_already(view),
+        offline_sites,
         sites,
     };
     let losses = groups.into_iter().map(|(name, nodes)| {

@@ -9,7 +9,12 @@ use std::{
 };
 
 use muster_types::{
-    id::ServiceId, route::table::RoutedService, show, stack::owner, time::Timestamp,
+    id::ServiceId,
+    problem::{Problem, ProblemCause},
+    route::table::RoutedService,
+    show,
+    stack::owner,
+    time::Timestamp,
 };
 
 use super::{LossCause, LossEffect, LossSubject, Outcome, StandbyLoss, services};
@@ -44,6 +49,8 @@ pub enum SiteOutcome {
     AwaitsPromotion,
     AwaitsRestore,
     AwaitsHost,
+    /// Its tasks run, and its clients get errors or refusals without the loss too.
+    FailsAlready,
     /// It is offline without the loss too.
     OfflineAlready,
 }
@@ -66,6 +73,7 @@ impl SiteOutcome {
             Self::AwaitsPromotion
             | Self::AwaitsRestore
             | Self::AwaitsHost
+            | Self::FailsAlready
             | Self::OfflineAlready => Outcome::Stops,
         }
     }
@@ -89,6 +97,9 @@ impl SiteLoss {
             }
             SiteOutcome::AwaitsRestore => "is offline until you restore".to_owned(),
             SiteOutcome::AwaitsHost => "is offline until the host returns".to_owned(),
+            SiteOutcome::FailsAlready => {
+                format!("fails already, because of {services}; see `muster status`")
+            }
             SiteOutcome::OfflineAlready => format!("is offline, and lacks {services} already"),
         };
         let allowed = if self.may_stop && self.state >= SiteOutcome::Unknown {
@@ -133,6 +144,29 @@ fn worse_backup(one: Option<SiteBackup>, other: Option<SiteBackup>) -> Option<Si
         | (_, Some(missing @ SiteBackup::Missing(_))) => Some(missing),
         (one, other) => one.or(other),
     }
+}
+
+/// Returns the sites whose clients are not served although their tasks are ready, whichever host is lost.
+pub(super) fn failing_already(problems: &[Problem]) -> Vec<SiteLoss> {
+    let mut losses = Vec::new();
+    for problem in problems {
+        let names = if let ProblemCause::RouteFailing { route, .. } = &problem.cause {
+            std::slice::from_ref(route)
+        } else if matches!(problem.cause, ProblemCause::PortRefused { .. }) {
+            problem.offline.as_slice()
+        } else {
+            continue;
+        };
+        losses.extend(names.iter().map(|name| SiteLoss {
+            name: name.clone(),
+            stack: problem.stack.clone(),
+            state: SiteOutcome::FailsAlready,
+            services: [problem.subject.name.clone()].into(),
+            may_stop: false,
+            backup: None,
+        }));
+    }
+    losses
 }
 
 /// The sites of the cluster. It serves all losses of one check.

@@ -8,7 +8,11 @@ use muster_core::{
     routing,
 };
 use muster_types::{
-    id::NodeId, node::NodeState, route::table::RouteTable, service::MAY_STOP_LABEL,
+    id::NodeId,
+    node::NodeState,
+    problem::{Problem, ProblemCause, SubjectKind},
+    route::table::RouteTable,
+    service::MAY_STOP_LABEL,
     stack::RevisionStatus,
 };
 
@@ -147,6 +151,38 @@ fn a_site_that_is_offline_survives_no_further_loss() {
             sentences(&shop.world, &loss),
             ["shop.test is offline, and lacks service db already"]
         );
+    }
+}
+
+#[test]
+fn a_site_that_fails_its_clients_survives_no_loss() {
+    let shop = shop("db");
+    let errors = ProblemCause::RouteFailing {
+        route: "shop.test".to_owned(),
+        errors: 10,
+        requests: 10,
+    };
+    let refusals = ProblemCause::PortRefused {
+        detail: String::new(),
+    };
+    for (cause, offline) in [(errors, None), (refusals, Some("shop.test".to_owned()))] {
+        let problem = Problem {
+            stack: muster_types::stack::owner(&shop.service("web").spec.labels).map(str::to_owned),
+            offline: offline.into_iter().collect(),
+            ..Problem::new(SubjectKind::Service, "web", cause)
+        };
+        let query = LossQuery {
+            problems: vec![problem],
+            ..query(&shop.world)
+        };
+        let losses = host_loss::check(view(&shop.world), &query);
+        assert_eq!(losses.len(), 3);
+        for loss in losses {
+            assert_eq!(
+                sentences(&shop.world, &loss),
+                ["shop.test fails already, because of service web; see `muster status`"]
+            );
+        }
     }
 }
 
