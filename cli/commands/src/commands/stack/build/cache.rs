@@ -4,7 +4,8 @@
 //! therefore restores this directory before `muster up`, and saves it afterwards.
 //!
 //! Each image has one entry for each platform, because `BuildKit` keeps only the last export to a directory usable. It
-//! never removes the layers of earlier exports. So a build exports to an empty directory, which then replaces the entry.
+//! never removes the layers of earlier exports. So a build exports to an empty directory, which then replaces the
+//! entry.
 
 use std::{
     fs, io,
