@@ -366,8 +366,11 @@ impl Source {
             );
         }
         pass.children(&self.root, root, &mut self.tree.children)?;
+        // This directory is no part of the volume. Only root could give it to another user than the daemon's.
         let metadata = FileMetadata {
             mode: FileType::Directory.as_raw_mode() | SINGLE_FILE_MODE,
+            uid: rustix::process::geteuid().as_raw(),
+            gid: rustix::process::getegid().as_raw(),
             ..FileMetadata::default()
         };
         if self.tree.metadata == metadata {
