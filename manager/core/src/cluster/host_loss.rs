@@ -169,6 +169,7 @@ fn predict(
             left,
             voters,
             nodes: state.nodes.len(),
+            workers_to_promote: workers_to_promote(view, query),
         };
         effects.push(LossEffect::of_cluster(Outcome::Stops, cause));
     }
@@ -184,6 +185,22 @@ fn predict(
     effects.extend(of_stacks);
     effects.sort_by(|one, other| (other.outcome, &one.subject).cmp(&(one.outcome, &other.subject)));
     Some((effects, sites))
+}
+
+/// Returns the names of the workers that are up, if three managers need all of them. Otherwise the user chooses.
+fn workers_to_promote(view: ClusterView<'_>, query: &LossQuery) -> Vec<String> {
+    let workers: Vec<String> = view
+        .state
+        .nodes()
+        .filter(|node| !query.voters.contains_key(&node.id))
+        .filter(|node| view.liveness.of(node.id) != NodeState::Down)
+        .map(|node| volumes::node_name(view.state, node.id))
+        .collect();
+    if query.voters.len() + workers.len() == 3 {
+        workers
+    } else {
+        Vec::new()
+    }
 }
 
 fn of_data(

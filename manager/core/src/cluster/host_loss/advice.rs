@@ -46,6 +46,15 @@ fn add_node() -> Step {
     Step::read("add a node with", muster("join-token worker"))
 }
 
+fn node_promotion(workers: &[String]) -> StepCommand {
+    if workers.is_empty() {
+        return muster("node promote NODE");
+    }
+    workers
+        .iter()
+        .fold(muster("node promote"), StepCommand::arg)
+}
+
 fn add_store(words: &str) -> Step {
     Step::run(words, muster("backup-store add NAME URL"))
 }
@@ -67,9 +76,11 @@ pub(super) fn next_step(cause: &LossCause, subject: GapSubject<'_>) -> Option<Ne
                 .note("until there are three")
                 .into()
         }
-        LossCause::Quorum { .. } => Step::run(
+        LossCause::Quorum {
+            workers_to_promote, ..
+        } => Step::run(
             "run three managers that work and fail separately, with",
-            muster("node promote NODE"),
+            node_promotion(workers_to_promote),
         )
         .into(),
         LossCause::TooLarge => Step::read(
@@ -158,8 +169,11 @@ pub(super) fn next_step(cause: &LossCause, subject: GapSubject<'_>) -> Option<Ne
             muster("backup-store ls"),
         )
         .into(),
-        LossCause::StandbyWithoutQuorum(_) => {
+        LossCause::StandbyWithoutQuorum { nodes: ..3, .. } => {
             Step::outside("after such a loss, follow the steps in docs/runbook/two-hosts.md").into()
+        }
+        LossCause::StandbyWithoutQuorum { .. } => {
+            Step::outside("after such a loss, follow the steps in docs/runbook/managers.md").into()
         }
         LossCause::NoLeader
         | LossCause::Failover(_)

@@ -49,6 +49,8 @@ pub enum LossCause {
         left: usize,
         voters: usize,
         nodes: usize,
+        /// Empty if there is a choice.
+        workers_to_promote: Vec<String>,
     },
     TooLarge,
     NodeUnseen(String),
@@ -115,8 +117,12 @@ pub enum LossCause {
     NoFailover(Box<StandbyGap>),
     /// The node with this name has the copy, and is lost too.
     StandbyLost(String),
-    /// Has the words for the copy, which no manager can promote.
-    StandbyWithoutQuorum(String),
+    /// No manager can promote the copy.
+    StandbyWithoutQuorum {
+        /// The words for the copy.
+        copy: String,
+        nodes: usize,
+    },
     /// The service waits for the volume with this name. The effect on its stack says why.
     AwaitsPromotion(String),
     /// The service's node reaches no leader. Has the name of the standby's node, which it does not reach either.
@@ -354,7 +360,7 @@ impl LossCause {
             Self::StandbyLost(node) => {
                 format!("its standby copy is on node {node}, which is lost too")
             }
-            Self::StandbyWithoutQuorum(copy) => {
+            Self::StandbyWithoutQuorum { copy, .. } => {
                 format!("{copy}, but the managers have no quorum to promote it")
             }
             Self::Frozen(node) => format!(

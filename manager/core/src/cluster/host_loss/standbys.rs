@@ -181,7 +181,10 @@ fn obstacle(
         .map(|obstacle| failover_obstacle(view, row, obstacle));
     if !has_quorum && lacking_copy(view, row).is_none() {
         let standby = gap(view, row, StandbyObstacle::NoFence);
-        return Some(LossCause::StandbyWithoutQuorum(standby.describe_copy()));
+        return Some(LossCause::StandbyWithoutQuorum {
+            copy: standby.describe_copy(),
+            nodes: view.state.nodes.len(),
+        });
     }
     obstacle.map(|obstacle| LossCause::NoFailover(Box::new(gap(view, row, obstacle))))
 }

@@ -377,6 +377,30 @@ fn a_copy_without_max_loss_waits_for_a_user() {
 }
 
 #[test]
+fn a_cluster_of_three_hosts_is_told_which_workers_to_promote() {
+    let mut cluster = Cluster::new(3);
+    cluster.set_max_loss(Some(Duration::from_mins(2)));
+    cluster.up(SHOP, "");
+    let primary = cluster.standby().primary;
+    let query = LossQuery {
+        voters: voters([primary]),
+        ..LossQuery::default()
+    };
+    let state = &cluster.world.state;
+    let workers: Vec<String> = state
+        .nodes()
+        .filter(|node| node.id != primary)
+        .map(|node| node_name(state, node.id))
+        .collect();
+    let text = sentences(&cluster, &query, primary);
+    assert_has(
+        &text,
+        &format!("`muster node promote {}`", workers.join(" ")),
+    );
+    assert_has(&text, "docs/runbook/managers.md");
+}
+
+#[test]
 fn without_a_quorum_nothing_is_promoted_and_a_primary_without_its_standby_freezes() {
     for (settings, freezes) in [(AUTOMATIC, true), (MANUAL, false)] {
         let (cluster, standby) = shop(settings);
