@@ -153,7 +153,7 @@ impl Dialer {
         let token = self.token.filter(|_| !remote.is_ssh);
         let stream = match token {
             Some(token) => tls::dial(remote, token.certificate, needs_leader).await?,
-            None => ssh::dial(remote, needs_leader, self.is_batch).await?,
+            None => ssh::dial(remote, needs_leader, self.is_batch, is_only).await?,
         };
         let connection = Connection::open(stream, origin(remote)).await?;
         if let Some(followed) = &mut self.followed {

@@ -18,6 +18,9 @@ use crate::format::text::one_line;
 
 /// Maximum time until the remote daemon speaks. The user may have to type a password.
 const SSH_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum time for the connection and the key exchange if there is no other address to try. A busy host needs seconds
+/// for them.
+const ONLY_ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the error output of ssh that is shown.
 const STDERR_BYTES_MAX: u64 = 4 << 10;
 
@@ -42,12 +45,12 @@ impl Host {
         let remote = self.remotes.first().filter(|remote| remote.is_ssh)?;
         let mut batch_options = vec![BATCH_MODE];
         batch_options.extend_from_slice(options);
-        Some(command(remote, &batch_options).await)
+        Some(command(remote, &batch_options, ONLY_ADDRESS_TIMEOUT).await)
     }
 }
 
 /// Returns the timeouts that the user's configuration leaves open. `config` is the output of `ssh -G`.
-fn default_options(config: &str) -> Vec<String> {
+fn default_options(config: &str, connect_timeout: Duration) -> Vec<String> {
     let is_set = |key: &str| {
         let mut settings = config.lines().filter_map(|line| line.split_once(' '));
         settings.any(|(name, value)| name == key && !matches!(value, "none" | "0"))
@@ -57,7 +60,7 @@ fn default_options(config: &str) -> Vec<String> {
         .into_iter()
         .any(is_set);
     let options = [
-        connect.then(|| format!("-oConnectTimeout={}", CONNECT_TIMEOUT.as_secs())),
+        connect.then(|| format!("-oConnectTimeout={}", connect_timeout.as_secs())),
         (!is_set("serveraliveinterval")).then(|| "-oServerAliveInterval=10".to_owned()),
     ];
     options.into_iter().flatten().collect()
@@ -74,7 +77,7 @@ fn login_options(remote: &RemoteHost, is_batch: bool) -> &'static [&'static str]
 }
 
 /// Returns the command up to and including the destination.
-async fn command(remote: &RemoteHost, options: &[&str]) -> Command {
+async fn command(remote: &RemoteHost, options: &[&str], connect_timeout: Duration) -> Command {
     let mut destination: Vec<_> = remote
         .user
         .iter()
@@ -94,7 +97,8 @@ async fn command(remote: &RemoteHost, options: &[&str]) -> Command {
         .ok()
         .and_then(Result::ok)
         .map(|output| output.stdout);
-    let defaults = default_options(&String::from_utf8_lossy(&config.unwrap_or_default()));
+    let config = config.unwrap_or_default();
+    let defaults = default_options(&String::from_utf8_lossy(&config), connect_timeout);
     let mut command = Command::new("/bin/sh");
     command.args(["-c", SSH_SCRIPT, "sh"]);
     command.args(["-T", "-oClearAllForwardings=yes", "-oRemoteCommand=none"]);
@@ -107,8 +111,14 @@ pub(super) async fn dial(
     remote: &RemoteHost,
     needs_leader: bool,
     is_batch: bool,
+    is_only: bool,
 ) -> Result<Box<dyn Duplex>, DialFailure> {
-    let mut command = command(remote, login_options(remote, is_batch)).await;
+    let connect_timeout = if is_only {
+        ONLY_ADDRESS_TIMEOUT
+    } else {
+        CONNECT_TIMEOUT
+    };
+    let mut command = command(remote, login_options(remote, is_batch), connect_timeout).await;
     if remote.uses_sudo {
         command.args(SUDO);
     }
