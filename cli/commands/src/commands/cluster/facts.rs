@@ -42,7 +42,7 @@ pub struct HostFacts {
     pub firewall: Option<Firewall>,
 }
 
-/// A firewall that drops incoming connections by default.
+/// A firewall that drops or rejects incoming connections by default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Firewall {
     Ufw,

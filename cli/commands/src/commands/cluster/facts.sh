@@ -33,7 +33,9 @@ elif firewall-cmd --state >/dev/null; then
 elif iptables -S INPUT | grep -Eq '^-P INPUT DROP|^-A INPUT -j (DROP|REJECT)'; then
     echo firewall=iptables
 else
-    nft list chains | awk '$1 == "table" { table = $2 " " $3 } $1 == "chain" { chain = $2 }
-        /hook input .*policy drop/ { print "firewall=nftables " table " " chain; exit }'
+    # Finds a chain for incoming packets that drops by its policy, or by a rule without a condition.
+    nft --stateless list ruleset | awk '$1 == "table" { table = $2 " " $3 } $1 == "chain" { chain = $2; input = 0 }
+        /hook input / { input = 1 }
+        input && /policy drop|^[ \t]*(counter )?(drop|reject)/ { print "firewall=nftables " table " " chain; exit }'
 fi
 exit 0

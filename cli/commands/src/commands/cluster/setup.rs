@@ -8,6 +8,7 @@ mod apply;
 mod firewall;
 mod plan;
 mod reachability;
+mod wait;
 
 use futures_util::{StreamExt, stream};
 use muster_proto::v1;
@@ -17,7 +18,10 @@ use muster_types::{
     show::counted,
 };
 
-use self::plan::{InspectedHost, Plan, Step};
+use self::{
+    plan::{InspectedHost, Plan, Step},
+    wait::{retry_temporary, with_progress},
+};
 use super::{
     packages::{self, Package, PackageFlags, Packages},
     shell::{Shell, SshAddress, SshFlags},
@@ -101,7 +105,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 
     let manager = plan::find_manager(&hosts)?;
     let nodes = match manager {
-        Some(index) => list_nodes(&shells[index]).await?,
+        Some(index) => with_progress("the leader", context.out, list_nodes(&shells[index])).await?,
         None => Vec::new(),
     };
     let size = plan::ClusterSize::of(&nodes);
@@ -140,7 +144,7 @@ async fn inspect_all(
         .buffered(PARALLEL_MAX);
     let mut batch = BatchOutcome::default();
     let mut inspected = Vec::new();
-    while let Some(result) = inspections.next().await {
+    while let Some(result) = with_progress("the hosts", out, inspections.next()).await {
         batch.note(result.map(|host| inspected.push(host)), out)?;
     }
     batch.outcome()?;
@@ -186,7 +190,8 @@ fn on_host<E: Into<Error>>(shell: &Shell) -> impl Fn(E) -> Error {
 
 async fn list_nodes(manager: &Shell) -> Result<Vec<NodeView>, Error> {
     let daemon = manager.daemon().await?;
-    daemon.nodes().await.map_err(on_host(manager))
+    let nodes = retry_temporary(|| daemon.nodes()).await;
+    nodes.map_err(on_host(manager))
 }
 
 /// Returns the name of the context, unless it belongs to another cluster.

@@ -3,14 +3,18 @@
 //! Nothing here prompts. A login that needs a password fails, and so does a `sudo` that needs one.
 
 use std::{
-    fmt,
+    fmt, io,
     process::{Output, Stdio},
     str::FromStr,
     time::Duration,
 };
 
 use muster_types::{parse, show};
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::{Child, Command},
+    time::timeout,
+};
 
 use super::facts::{self, HostFacts};
 use crate::{
@@ -19,8 +23,8 @@ use crate::{
     format::text::one_line,
 };
 
-/// Maximum time for a script that only inspects a host.
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum time for a script that only inspects a host. On a slow host, each program in it takes seconds.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs its arguments as root. Its first line of output marks the end of what the login's startup files print.
 const AS_ROOT: &str = r#"if [ "$(id -u)" = 0 ]; then echo; echo muster-login=root; exec sh -c "$@"; fi
@@ -115,6 +119,21 @@ struct ScriptOutput {
     stdout: String,
 }
 
+/// A script that runs until its standard input closes. Dropping this closes it, too.
+#[derive(Debug)]
+pub struct RunningScript {
+    pub first_line: String,
+    ssh: Child,
+}
+
+impl RunningScript {
+    /// Returns once the script has exited, or its connection is lost.
+    pub async fn stop(mut self) {
+        drop(self.ssh.stdin.take());
+        drop(timeout(SCRIPT_TIMEOUT, self.ssh.wait()).await);
+    }
+}
+
 impl Shell {
     /// Logs in and inspects the host. Changes nothing there.
     pub async fn open(address: &SshAddress, flags: SshFlags) -> Result<(Self, HostFacts), Error> {
@@ -166,6 +185,37 @@ impl Shell {
         Ok(self.execute(script, args, input, limit).await?.stdout)
     }
 
+    /// Starts a script for `sh`, and returns once it has printed a line.
+    pub async fn start(&self, script: &str, args: &[&str]) -> Result<RunningScript, Error> {
+        let mut command = self.command(script, args).await;
+        command.stdin(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let ssh = command.spawn().map_err(|error| cannot_run_ssh(&error))?;
+        let started = timeout(SCRIPT_TIMEOUT, self.await_first_line(ssh)).await;
+        started.map_err(|_elapsed| self.timed_out(SCRIPT_TIMEOUT))?
+    }
+
+    async fn await_first_line(&self, mut ssh: Child) -> Result<RunningScript, Error> {
+        let mut stdout = BufReader::new(ssh.stdout.take().expect("it is piped"));
+        let mut printed = Vec::new();
+        while let Ok(1..) = stdout.read_until(b'\n', &mut printed).await {
+            let text = String::from_utf8_lossy(&printed);
+            if let Some((_, rest)) = split_at_login(&text)
+                && let Some((line, _)) = rest.split_once('\n')
+            {
+                let first_line = line.to_owned();
+                return Ok(RunningScript { first_line, ssh });
+            }
+        }
+        let output = ssh.wait_with_output().await;
+        let mut output = output.map_err(|error| cannot_run_ssh(&error))?;
+        output.stdout = printed;
+        interpret(&self.address, &output).map_err(Error::Failed)?;
+        Err(Error::Failed(format!(
+            "a script on {self} exited without a result; run this command again"
+        )))
+    }
+
     async fn execute(
         &self,
         script: &str,
@@ -173,6 +223,16 @@ impl Shell {
         input: Stdio,
         limit: Duration,
     ) -> Result<ScriptOutput, Error> {
+        let mut command = self.command(script, args).await;
+        command.stdin(input);
+        match timeout(limit, command.output()).await {
+            Ok(Ok(output)) => interpret(&self.address, &output).map_err(Error::Failed),
+            Ok(Err(error)) => Err(cannot_run_ssh(&error)),
+            Err(_elapsed) => Err(self.timed_out(limit)),
+        }
+    }
+
+    async fn command(&self, script: &str, args: &[&str]) -> Command {
         let options: &[&str] = if self.flags.trust_new_hosts {
             &["-oStrictHostKeyChecking=accept-new"]
         } else {
@@ -181,18 +241,26 @@ impl Shell {
         let host = self.host();
         let mut command = host.ssh_command(options).await.expect("it is an ssh host");
         command.arg(remote_command(script, args));
-        command.stdin(input).kill_on_drop(true);
-        match timeout(limit, command.output()).await {
-            Ok(Ok(output)) => interpret(&self.address, &output).map_err(Error::Failed),
-            Ok(Err(error)) => Err(Error::Failed(format!(
-                "cannot run ssh: {error}; install OpenSSH's client"
-            ))),
-            Err(_elapsed) => Err(Error::Failed(format!(
-                "{self} has not finished within {} seconds; check the host, and run this command again",
-                limit.as_secs()
-            ))),
-        }
+        command.kill_on_drop(true);
+        command
     }
+
+    fn timed_out(&self, limit: Duration) -> Error {
+        Error::Failed(format!(
+            "{self} has not finished within {} seconds; check the host, and run this command again",
+            limit.as_secs()
+        ))
+    }
+}
+
+fn cannot_run_ssh(error: &io::Error) -> Error {
+    Error::Failed(format!("cannot run ssh: {error}; install OpenSSH's client"))
+}
+
+/// Returns the kind of login and the script's own output, or `None` if the script has not started.
+fn split_at_login(stdout: &str) -> Option<(&str, &str)> {
+    let (_, rest) = stdout.split_once(LOGIN_MARK)?;
+    rest.split_once('\n')
 }
 
 /// Returns the line for the login shell of the host.
@@ -206,9 +274,7 @@ fn remote_command(script: &str, args: &[&str]) -> String {
 fn interpret(address: &SshAddress, output: &Output) -> Result<ScriptOutput, String> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let started = stdout
-        .split_once(LOGIN_MARK)
-        .and_then(|(_, rest)| rest.split_once('\n'));
+    let started = split_at_login(&stdout);
     // Banners come first, and the reason is at the end.
     let last_line = stderr.trim().lines().last().unwrap_or("no reason is given");
     let reason = one_line(last_line.trim_end_matches('.'));

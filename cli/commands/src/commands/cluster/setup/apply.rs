@@ -6,11 +6,16 @@ use futures_util::{StreamExt, stream};
 use muster_proto::v1::{self, Finding, Severity};
 use muster_types::{
     node::{Availability, NodeChange, NodeState, Role},
+    parse::Address,
     show::listed,
 };
 use tokio::time::{Instant, sleep};
 
-use super::{PARALLEL_MAX, Target, on_host, plan::Step};
+use super::{
+    PARALLEL_MAX, Target, on_host,
+    plan::Step,
+    wait::{retry_temporary, with_progress},
+};
 use crate::{
     commands::{
         cluster::{install::install, shell::Shell},
@@ -24,8 +29,11 @@ use crate::{
 };
 
 /// Maximum time for the nodes to become ready, and for new managers to receive the state.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of attempts to join. One fails if the leader changes, or if a slow host misses a deadline.
+const JOIN_ATTEMPTS_MAX: u32 = 4;
+const JOIN_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of hosts in a message.
 const NAMES_MAX: usize = 5;
 
@@ -43,21 +51,26 @@ pub(super) async fn install_all(targets: &[Target], out: &mut Out) -> Result<(),
         .iter()
         .filter_map(|target| Some((&target.shell, target.package.as_ref()?)))
         .collect();
-    if !pending.is_empty() {
-        let names: Vec<String> = pending.iter().map(|(shell, _)| shell.to_string()).collect();
+    let mut names: Vec<String> = pending.iter().map(|(shell, _)| shell.to_string()).collect();
+    if !names.is_empty() {
         out.note(format_args!("installing on {}", listed(&names, NAMES_MAX)));
     }
     let mut installations = stream::iter(pending)
         .map(|(shell, package)| async move { (shell, install(shell, package).await) })
         .buffer_unordered(PARALLEL_MAX);
     let mut batch = BatchOutcome::default();
-    while let Some((shell, result)) = installations.next().await {
+    loop {
+        let subject = format!("the installation on {}", listed(&names, NAMES_MAX));
+        let Some((shell, result)) = with_progress(&subject, out, installations.next()).await else {
+            return batch.outcome();
+        };
+        let finished = shell.to_string();
+        names.retain(|name| *name != finished);
         if result.is_ok() {
             out.note(format_args!("{shell}: installed"));
         }
         batch.note(result, out)?;
     }
-    batch.outcome()
 }
 
 /// Runs the checks of `muster doctor` on the new hosts. One problem keeps all of them out of the cluster.
@@ -67,7 +80,7 @@ pub(super) async fn examine_all(targets: &[Target], out: &mut Out) -> Result<(),
         .map(|target| async move { (&target.shell, examine(&target.shell).await) })
         .buffered(PARALLEL_MAX);
     let mut unfit = Vec::new();
-    while let Some((shell, findings)) = examinations.next().await {
+    while let Some((shell, findings)) = with_progress("doctor", out, examinations.next()).await {
         let mut has_problem = false;
         for finding in findings? {
             let severity = match finding.severity() {
@@ -112,20 +125,21 @@ pub(super) async fn form_cluster(
             advertise_addr: address.to_string(),
             lock_managers: false,
         };
-        let response = manager.local().init(request).await;
+        let mut local = manager.local();
+        let response = with_progress("the first manager", out, local.init(request)).await;
         response.map_err(on_host(&first.shell))?;
         out.note(format_args!("{}: started the cluster", first.shell));
     }
-    let response = manager.local().info(v1::InfoRequest::default()).await;
-    let info = response.map_err(on_host(&first.shell))?.into_inner();
-    let membership = info
-        .membership
+    let membership = retry_temporary(|| manager.membership(false))
+        .await
+        .map_err(on_host(&first.shell))?
         .ok_or_else(|| crate::response::missing("the cluster"))?;
 
     // Promotions come first. Once all hosts have joined, a repeated run changes no role.
     for target in targets {
         if let Step::Promote { node_id } = &target.step {
-            let promoted = promote(&manager, node_id).await;
+            let promotion = retry_temporary(|| promote(&manager, node_id));
+            let promoted = with_progress("the leader", out, promotion).await;
             promoted.map_err(on_host(&target.shell))?;
             out.note(format_args!("{}: promoted to a manager", target.shell));
         }
@@ -137,16 +151,11 @@ pub(super) async fn form_cluster(
             Step::Promote { node_id } => (node_id.clone(), Role::Manager),
             Step::Init { .. } => (membership.node_id.clone(), Role::Manager),
             Step::Join { role, address } => {
-                let request = v1::JoinClusterRequest {
-                    token: join_token(&manager, *role).await?,
-                    address: membership.advertise_addr.clone(),
-                    advertise_addr: address.to_string(),
-                    availability: v1::Availability::from(Availability::Active).into(),
-                };
-                let response = target.shell.daemon().await?.local().join(request).await;
-                let joined = response.map_err(on_host(&target.shell))?.into_inner();
+                let subject = format!("{} to join", target.shell);
+                let joining = join(&target.shell, *role, address, &manager, &membership);
+                let node_id = with_progress(&subject, out, joining).await?;
                 out.note(format_args!("{}: joined as a {role}", target.shell));
-                (joined.node_id, *role)
+                (node_id, *role)
             }
         };
         nodes.push(KnownNode {
@@ -161,6 +170,43 @@ pub(super) async fn form_cluster(
         manager,
         manager_url: first.shell.url(),
     })
+}
+
+/// Returns the id of the new node. `cluster` is the membership of `manager`.
+async fn join(
+    shell: &Shell,
+    role: Role,
+    address: &Address,
+    manager: &Daemon,
+    cluster: &v1::Member,
+) -> Result<String, Error> {
+    let daemon = shell.daemon().await?;
+    let mut attempts = 0;
+    loop {
+        // This request also waits until the cluster has a leader.
+        let token = retry_temporary(|| join_token(manager, role)).await?;
+        let request = v1::JoinClusterRequest {
+            token,
+            address: cluster.advertise_addr.clone(),
+            advertise_addr: address.to_string(),
+            availability: v1::Availability::from(Availability::Active).into(),
+        };
+        let status = match daemon.local().join(request).await {
+            Ok(response) => return Ok(response.into_inner().node_id),
+            Err(status) => status,
+        };
+        sleep(JOIN_RETRY_DELAY).await;
+        // The daemon completes a join whose response was lost.
+        if let Ok(Some(member)) = daemon.membership(false).await
+            && member.cluster_id == cluster.cluster_id
+        {
+            return Ok(member.node_id);
+        }
+        attempts += 1;
+        if attempts == JOIN_ATTEMPTS_MAX {
+            return Err(on_host(shell)(status));
+        }
+    }
 }
 
 async fn join_token(manager: &Daemon, role: Role) -> Result<String, Error> {
@@ -196,9 +242,13 @@ pub(super) async fn await_nodes(
     out: &mut Out,
 ) -> Result<Vec<NodeView>, Error> {
     out.note("waiting until the nodes are ready");
+    with_progress("the nodes", out, poll_nodes(cluster)).await
+}
+
+async fn poll_nodes(cluster: &FormedCluster) -> Result<Vec<NodeView>, Error> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        let nodes = cluster.manager.nodes().await?;
+        let nodes = retry_temporary(|| cluster.manager.nodes()).await?;
         let waiting: Vec<String> = cluster
             .nodes
             .iter()

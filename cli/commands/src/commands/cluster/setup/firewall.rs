@@ -11,8 +11,8 @@ pub(super) fn instructions(
     port: u16,
     peers: &[Option<IpAddr>],
 ) -> String {
-    // Firewalls take addresses. If a node has a name instead, the port is opened to everybody.
-    let sources: &[Option<IpAddr>] = if peers.contains(&None) {
+    // Firewalls take addresses. If a node has a name instead, or none is known yet, the port is opened to everybody.
+    let sources: &[Option<IpAddr>] = if peers.is_empty() || peers.contains(&None) {
         &[None]
     } else {
         peers
@@ -102,6 +102,12 @@ mod tests {
                 "ufw allow 80,443/tcp",
             ]
         );
+    }
+
+    #[test]
+    fn a_single_host_opens_the_port_that_doctor_requires() {
+        let text = instructions("root@a", &Firewall::Ufw, 7377, &[]);
+        assert!(text.contains("ufw allow 7377/tcp"), "{text}");
     }
 
     #[test]

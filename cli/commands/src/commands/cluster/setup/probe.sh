@@ -1,15 +1,15 @@
 # shellcheck shell=sh
-# Connects to each pair of HOST PORT in the arguments, and prints the pairs that cannot be reached. No daemon listens
-# on a new host, so a refused connection shows that the path is open. Without bash, the join finds a closed path.
+# Connects to each pair of HOST PORT in the arguments. Prints `HOST PORT refused` or `HOST PORT unreachable` for each
+# that fails. Without bash, the join finds a closed path.
 export LC_ALL=C
 command -v bash >/dev/null && command -v timeout >/dev/null || exit 0
 
 probe() {
     # shellcheck disable=SC2016
-    reason=$(timeout 5 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "$1" "$2" 2>&1) && return 0
+    reason=$(timeout 10 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "$1" "$2" 2>&1) && return 0
     case $reason in
-        *"Connection refused"*) ;;
-        *) echo "$1 $2" ;;
+        *"Connection refused"*) echo "$1 $2 refused" ;;
+        *) echo "$1 $2 unreachable" ;;
     esac
 }
 

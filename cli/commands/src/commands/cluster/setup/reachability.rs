@@ -1,19 +1,26 @@
 //! Checks that the hosts reach each other's ports for nodes before anything is installed, and prints the commands for
 //! their firewalls.
+//!
+//! A firewall that rejects a connection can look exactly like a closed port. Each new host therefore listens at its
+//! port during the check.
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 use muster_types::{
     node::{NodeState, PORT_DEFAULT},
     parse::{self, Address},
 };
 
-use super::{PARALLEL_MAX, Target, firewall, plan::InspectedHost};
+use super::{PARALLEL_MAX, Target, firewall, plan::InspectedHost, wait::with_progress};
 use crate::{
-    commands::cluster::facts::Firewall, context::BatchOutcome, error::Error, out::Out,
+    commands::cluster::{facts::Firewall, shell::RunningScript},
+    context::BatchOutcome,
+    error::Error,
+    out::Out,
     view::NodeView,
 };
 
-const SCRIPT: &str = include_str!("probe.sh");
+const LISTEN_SCRIPT: &str = include_str!("listen.sh");
+const PROBE_SCRIPT: &str = include_str!("probe.sh");
 
 /// A node of the planned cluster.
 #[derive(Debug)]
@@ -21,6 +28,8 @@ struct Peer {
     name: String,
     address: Address,
     is_new: bool,
+    /// Whether a daemon or the listener of this check accepts connections there.
+    is_listening: bool,
     /// Only known for a host on the command line.
     firewall: Option<Firewall>,
 }
@@ -41,12 +50,9 @@ pub(super) async fn check(
     if !targets.iter().any(|target| target.step.is_new()) {
         return Ok(());
     }
-    let peers = peers(targets, hosts, nodes)?;
-    let blocked: Vec<Vec<usize>> = stream::iter(targets.iter().enumerate())
-        .map(|(index, target)| probe(target, index, &peers))
-        .buffered(PARALLEL_MAX)
-        .try_collect()
-        .await?;
+    let mut peers = peers(targets, hosts, nodes)?;
+    let probing = probe_all(targets, &mut peers);
+    let blocked = with_progress("the check of the network", out, probing).await?;
 
     let mut batch = BatchOutcome::default();
     for (index, peer) in peers.iter().enumerate() {
@@ -82,6 +88,7 @@ fn peers(
             name: host.name.clone(),
             address: host.address()?,
             is_new: target.step.is_new(),
+            is_listening: !target.step.is_new(),
             firewall: host.facts.firewall.clone(),
         });
     }
@@ -96,11 +103,46 @@ fn peers(
                 name: format!("node {}", node.hostname()),
                 address,
                 is_new: false,
+                is_listening: true,
                 firewall: None,
             });
         }
     }
     Ok(peers)
+}
+
+/// Returns the result of [`probe`] for each target.
+async fn probe_all(targets: &[Target], peers: &mut [Peer]) -> Result<Vec<Vec<usize>>, Error> {
+    let listeners: Vec<Option<RunningScript>> = stream::iter(targets.iter().zip(peers.iter()))
+        .map(|(target, peer)| listen(target, peer))
+        .buffered(PARALLEL_MAX)
+        .try_collect()
+        .await?;
+    for (peer, listener) in peers.iter_mut().zip(&listeners) {
+        if let Some(listener) = listener {
+            peer.is_listening = listener.first_line == "listening";
+        }
+    }
+    let peers: &[Peer] = peers;
+    let blocked: Result<Vec<Vec<usize>>, Error> = stream::iter(targets.iter().enumerate())
+        .map(|(index, target)| probe(target, index, peers))
+        .buffered(PARALLEL_MAX)
+        .try_collect()
+        .await;
+    // The daemons need the ports.
+    join_all(listeners.into_iter().flatten().map(RunningScript::stop)).await;
+    blocked
+}
+
+async fn listen(target: &Target, peer: &Peer) -> Result<Option<RunningScript>, Error> {
+    if !peer.is_new {
+        return Ok(None);
+    }
+    // A router may forward another advertised port to the usual one.
+    let mut ports = vec![PORT_DEFAULT.to_string(), peer.port().to_string()];
+    ports.dedup();
+    let args: Vec<&str> = ports.iter().map(String::as_str).collect();
+    target.shell.start(LISTEN_SCRIPT, &args).await.map(Some)
 }
 
 /// Returns the indexes of the peers that `peers[source]` cannot reach. Paths between members are not probed.
@@ -119,11 +161,18 @@ async fn probe(target: &Target, source: usize, peers: &[Peer]) -> Result<Vec<usi
     };
     let args: Vec<String> = destinations.iter().copied().flat_map(words).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let output = target.shell.run(SCRIPT, &args).await?;
+    let output = target.shell.run(PROBE_SCRIPT, &args).await?;
     Ok(destinations
         .into_iter()
-        .filter(|&index| output.lines().any(|line| line == words(index).join(" ")))
+        .filter(|&index| is_blocked(&peers[index], &output))
         .collect())
+}
+
+/// `output` is that of the probe's script.
+fn is_blocked(peer: &Peer, output: &str) -> bool {
+    let prefix = format!("{} {} ", peer.address.host, peer.port());
+    let mut failures = output.lines().filter_map(|line| line.strip_prefix(&prefix));
+    failures.any(|failure| failure != "refused" || peer.is_listening)
 }
 
 fn unreachable(source: &Peer, destination: &Peer) -> Error {
@@ -145,4 +194,25 @@ fn unreachable(source: &Peer, destination: &Peer) -> Error {
         destination.name,
         destination.address.clone().or_port(port)
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_connection_shows_a_firewall_only_if_the_port_is_open() {
+        let mut peer = Peer {
+            name: "b".to_owned(),
+            address: parse::address("10.0.0.2").unwrap(),
+            is_new: true,
+            is_listening: true,
+            firewall: None,
+        };
+        assert!(is_blocked(&peer, "10.0.0.2 7377 refused\n"));
+        assert!(!is_blocked(&peer, "10.0.0.22 7377 refused\n"));
+        peer.is_listening = false;
+        assert!(!is_blocked(&peer, "10.0.0.2 7377 refused\n"));
+        assert!(is_blocked(&peer, "10.0.0.2 7377 unreachable\n"));
+    }
 }
