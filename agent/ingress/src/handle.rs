@@ -50,6 +50,8 @@ pub(super) struct Inner {
     pub(super) location: ProxyLocation,
     pub(super) state: watch::Sender<State>,
     pub(super) closed_ports: watch::Sender<Vec<ClosedPort>>,
+    /// Changes when a task begins to listen at a published port.
+    pub(super) new_listeners: watch::Sender<()>,
     pub(super) open_ports: Mutex<BTreeSet<Port>>,
     /// The queue of the ingress process that accepts new clients.
     pub(super) hops: Mutex<Option<mpsc::Sender<OwnedFd>>>,
@@ -175,10 +177,21 @@ impl Handle {
 
     /// Replaces the task's listeners in [`Self::route_report`].
     pub fn set_listeners(&self, task: TaskId, listeners: TaskListeners) {
+        let mut is_first = !listeners.open.is_empty();
         self.0.state.send_if_modified(|state| {
-            state.listeners.insert(task, (listeners, None));
+            let before = state.listeners.insert(task, (listeners, None));
+            is_first &= before.is_none_or(|(before, _)| before.open.is_empty());
             false
         });
+        if is_first {
+            self.0.new_listeners.send_replace(());
+        }
+    }
+
+    /// Changes when a task begins to listen at a published port. A deployment waits for that report.
+    #[must_use]
+    pub fn new_listeners(&self) -> watch::Receiver<()> {
+        self.0.new_listeners.subscribe()
     }
 
     /// The listeners of the task stay in the report for a while.

@@ -93,6 +93,7 @@ impl Ingress {
                 location,
                 state: watch::Sender::default(),
                 closed_ports: watch::Sender::default(),
+                new_listeners: watch::Sender::default(),
                 open_ports: Mutex::default(),
                 hops: Mutex::default(),
             })),

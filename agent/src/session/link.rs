@@ -139,6 +139,7 @@ impl<'a> SessionLink<'a> {
             route_report: RouteReport::default(),
         };
         let mut route_ticks = beats(ROUTE_REPORT_INTERVAL);
+        let mut new_listeners = sessions.routes.ingress.new_listeners();
         let mut beats = beats(Duration::from_millis(welcome.heartbeat_ms).max(PERIOD_MIN));
         let mut observation = sessions.monitor.observation.subscribe();
         observation.mark_changed();
@@ -161,6 +162,7 @@ impl<'a> SessionLink<'a> {
                 () = sleep_until(link.acked_at + link.ack_timeout) => SessionEvent::Silence,
                 _ = beats.tick() => SessionEvent::Beat,
                 _ = route_ticks.tick(), if link.has_routes() => SessionEvent::RoutesDue,
+                Ok(()) = new_listeners.changed() => SessionEvent::RoutesDue,
                 Ok(()) = description.changed() => SessionEvent::Described,
                 Ok(()) = closed_ports.changed() => SessionEvent::PortsChanged,
                 Ok(()) = observation.changed(), if link.queue.len() < QUEUE_MAX => SessionEvent::Observed,

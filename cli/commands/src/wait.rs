@@ -5,6 +5,7 @@
 //! [`tally`] shows the progress of several tasks of any service.
 
 pub mod follow;
+pub mod ports;
 pub mod progress;
 pub mod report;
 pub mod routes;

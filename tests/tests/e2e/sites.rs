@@ -147,3 +147,34 @@ fn a_release_that_listens_at_another_port_is_rolled_back_or_reported() {
     problem.follow("undo the update");
     laptop.until("curl -fsm 5 http://$HOST0:8082/");
 }
+
+#[muster_lab::test(full(embedded), release(docker))]
+fn a_first_deployment_succeeds_only_when_its_server_listens() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.load_busybox(&["app:1"]);
+    for (stack, command, port) in [
+        ("slow", "sleep 15; exec serve", 8080),
+        ("wrong", "exec httpd -f -p 81", 8081),
+    ] {
+        laptop.write(
+            &format!("{stack}.yml"),
+            &format!(
+                "services:
+  web: {{image: 'app:1', init: true, command: [sh, -c, '{command}'], ports: ['{port}:80']}}"
+            ),
+        );
+    }
+
+    laptop.ok("admin stack deploy -c slow.yml slow; curl -fsm 20 http://$HOST0:8080/");
+
+    let said = laptop.fails(
+        "admin stack deploy -c wrong.yml wrong",
+        "service wrong_web has not listened at a published port",
+    );
+    assert!(
+        said.contains("nothing listens at port 80, only at"),
+        "{said}"
+    );
+    assert!(!said.contains("is deployed"), "{said}");
+}

@@ -45,6 +45,7 @@ use crate::{
     },
 };
 
+pub use clients::lacks_listener;
 pub use observed::unprobed;
 pub use services::{START_MAX, unready};
 

@@ -1,9 +1,13 @@
 //! Objects in the form that users see. Pure, except for the leader's in-memory data about nodes.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_core::{
     assign,
+    cluster::problems,
     rejection::Rejection,
     services::{
         progress,
@@ -18,6 +22,7 @@ use muster_proto::{
 use muster_types::{
     id::{NodeId, ServiceId},
     node::{Node, Role},
+    route::report::RouteReport,
     service::{Mode, Service},
     task::{Slot, Task},
     version::RaftId,
@@ -50,6 +55,7 @@ pub(in crate::api) fn services(
 pub(in crate::api) fn service(
     state: &State,
     closed: &ClosedPorts,
+    reports: &BTreeMap<NodeId, Arc<RouteReport>>,
     down: &Down,
     wanted: &str,
 ) -> Result<v1::GetServiceResponse, Status> {
@@ -64,6 +70,7 @@ pub(in crate::api) fn service(
             (&assign::limits_in_service(state, &cluster, service.id, &service.spec.task)).into(),
         ),
         closed_ports: closed_ports::of_service(state, closed, service),
+        lacks_listener: problems::lacks_listener(state, service, reports),
     })
 }
 

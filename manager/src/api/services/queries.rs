@@ -18,11 +18,12 @@ impl ServicesApi {
         self.handle.up_to_date().await?;
         let closed = self.handle.closed_ports();
         let down = self.handle.leases.down_now();
+        let reports = self.handle.sessions.route_reports();
         let wanted = request.into_inner().service;
         let service = self
             .handle
             .replica
-            .read(|state| listing::service(state, &closed, &down, &wanted))?;
+            .read(|state| listing::service(state, &closed, &reports, &down, &wanted))?;
         Ok(Response::new(service))
     }
 

@@ -276,7 +276,7 @@ impl Deployment {
     /// Checks the services of the plan after the deployment.
     ///
     /// It fails if canaries have no verdict, waits for unchanged services that are not ready, and warns of closed
-    /// ports and missing primaries of the changed ones. At last, it confirms the routes of all of them.
+    /// ports and missing primaries of the changed ones. At last, it confirms the routes and ports of all.
     async fn check_services(
         &self,
         plan: &v1::StackPlan,
@@ -312,10 +312,14 @@ impl Deployment {
                 warn_of_ports_and_primary(service, daemon, context).await?;
             }
         }
+        let confirmation = async {
+            crate::wait::routes::confirm(&context.host, &planned_specs).await?;
+            crate::wait::ports::confirm(daemon, &planned_specs, context.out).await
+        };
         tokio::select! {
             biased;
-            _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster route ls`".to_owned())),
-            confirmed = crate::wait::routes::confirm(&context.host, &planned_specs) => confirmed,
+            _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster status`".to_owned())),
+            confirmed = confirmation => confirmed,
         }
     }
 

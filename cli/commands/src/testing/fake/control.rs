@@ -115,6 +115,7 @@ impl Control for FakeDaemon {
                 service: Some(service.clone()),
                 limits: world.limits,
                 closed_ports: world.closed_ports.clone(),
+                lacks_listener: false,
             })),
             None => Err(Status::not_found(format!(
                 "no service {name}; `muster service ls` lists them"

@@ -1,11 +1,17 @@
 //! Problems that clients have although the tasks are ready: errors of a route, and refused connections.
 
-use std::{cell::LazyCell, collections::BTreeSet, time::Duration};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use muster_types::{
     endpoint::Protocol,
+    id::NodeId,
     problem::{Problem, ProblemCause},
-    route::table::RouteRule,
+    route::{report::RouteReport, table::RouteRule},
     service::Service,
     stack::{self, RevisionCause, RevisionStatus, Stack},
     task::Task,
@@ -139,6 +145,49 @@ pub(super) fn is_after_update(state: &State, service: &Service, now: Timestamp) 
     has_changed && !is_rollback && now.since(service.updated_at) < UPDATE_SUSPECTED
 }
 
+fn tcp_targets(service: &Service) -> BTreeSet<u16> {
+    let ports = service.spec.endpoint.ports.iter();
+    let tcp_ports = ports.filter(|port| port.protocol == Protocol::Tcp);
+    tcp_ports.map(|port| port.target).collect()
+}
+
+/// Returns whether no task is known to listen at a published TCP port, although the nodes would report that.
+///
+/// A command waits for the end of this. Unlike the problem, it holds from the start of a task.
+#[must_use]
+pub fn lacks_listener(
+    state: &State,
+    service: &Service,
+    reports: &BTreeMap<NodeId, Arc<RouteReport>>,
+) -> bool {
+    let targets = tcp_targets(service);
+    if targets.is_empty() || service.run.is_some() || service.spec.mode.is_job() {
+        return false;
+    }
+    let mut has_tasks = false;
+    for task in state.tasks_of_service(service.id) {
+        let Some(node) = task.node_id.filter(|_| task.is_active()) else {
+            continue;
+        };
+        let listens = reports
+            .get(&node)
+            .and_then(|report| report.listeners.get(&task.id))
+            .is_some_and(|listeners| !listeners.open.is_disjoint(&targets));
+        if listens || !reports_listeners(state, node, task) {
+            return false;
+        }
+        has_tasks = true;
+    }
+    has_tasks
+}
+
+fn reports_listeners(state: &State, node: NodeId, task: &Task) -> bool {
+    let lacks_address = task.status.is_ready() && task.status.address.is_none();
+    let description = state.node(node).and_then(|node| node.description.as_ref());
+    !lacks_address
+        && description.is_some_and(|host| !host.is_simulated() && !host.is_previous_release())
+}
+
 /// A task of which nothing is known may listen.
 fn refused_ports(
     state: &State,
@@ -147,8 +196,7 @@ fn refused_ports(
     service: &Service,
 ) -> Option<Problem> {
     let ports = &service.spec.endpoint.ports;
-    let tcp_ports = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-    let targets: BTreeSet<u16> = tcp_ports.map(|port| port.target).collect();
+    let targets = tcp_targets(service);
     if targets.is_empty() || service.run.is_some() {
         return None;
     }
