@@ -30,6 +30,8 @@ pub(super) struct DialFailure {
     pub(super) reason: String,
     /// The host has declined a client that needs a leader.
     pub(super) may_lack_leader: bool,
+    /// The login may succeed if ssh can prompt.
+    pub(super) may_need_prompt: bool,
 }
 
 impl DialFailure {
@@ -37,6 +39,7 @@ impl DialFailure {
         Self {
             reason,
             may_lack_leader: false,
+            may_need_prompt: false,
         }
     }
 }

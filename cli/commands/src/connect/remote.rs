@@ -1,14 +1,17 @@
-//! Tries the managers of a remote host in turn, at the start and whenever the connection is lost.
+//! Finds a manager that responds, at the start and whenever the connection is lost.
+//!
+//! The attempts are staggered as in Happy Eyeballs (RFC 8305): the next address begins when one fails or stays silent,
+//! and the first connection wins.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{FutureExt, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use http::{Request, Response, Uri};
 use muster_proto::{
     access_token::PrintedToken,
     metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA},
 };
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::timeout};
 use tonic::{Status, body::Body};
 
 use super::{
@@ -22,6 +25,9 @@ use crate::error::{Error, NoManager};
 
 /// Delay before a further connection. Servers ban clients that fail in quick succession.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+/// Time after which the next address is tried beside a silent one. A login through ssh usually takes less.
+const ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
 /// The addresses of a command, and its current connection.
 struct Dialer {
@@ -115,6 +121,64 @@ async fn open_connection(dialer: &Arc<Mutex<Dialer>>) -> Result<Connection, Stat
     }
 }
 
+/// One attempt to connect to an address.
+#[derive(Clone, Debug)]
+struct Attempt {
+    remote: RemoteHost,
+    token: Option<PrintedToken>,
+    needs_leader: bool,
+    is_batch: bool,
+    /// There is no other address.
+    is_only: bool,
+}
+
+impl Attempt {
+    async fn open(&self) -> Result<Connection, DialFailure> {
+        let remote = &self.remote;
+        let stream = match self.token {
+            Some(token) => tls::dial(remote, token.certificate, self.needs_leader).await?,
+            None => ssh::dial(remote, self.needs_leader, self.is_batch, self.is_only).await?,
+        };
+        Connection::open(stream, origin(remote)).await
+    }
+}
+
+/// Attempts that begin one after the other, and may overlap. Dropping it stops them.
+struct Race<T> {
+    running: FuturesUnordered<BoxFuture<'static, (usize, T)>>,
+    started: usize,
+    total: usize,
+}
+
+impl<T: Send + 'static> Race<T> {
+    fn new(total: usize) -> Self {
+        Self {
+            running: FuturesUnordered::new(),
+            started: 0,
+            total,
+        }
+    }
+
+    /// Returns the index and the result of the next attempt that ends. `start` gets the index of an attempt, and
+    /// whether another is still running.
+    async fn next_result(
+        &mut self,
+        start: impl Fn(usize, bool) -> BoxFuture<'static, T>,
+    ) -> Option<(usize, T)> {
+        while self.started < self.total {
+            let index = self.started;
+            let attempt = start(index, !self.running.is_empty());
+            self.running
+                .push(attempt.map(move |result| (index, result)).boxed());
+            self.started += 1;
+            if let Ok(ended) = timeout(ATTEMPT_DELAY, self.running.next()).await {
+                return ended;
+            }
+        }
+        self.running.next().await
+    }
+}
+
 impl Dialer {
     async fn dial(&mut self) -> Result<Connection, NoManager> {
         let candidates = match &self.followed {
@@ -122,47 +186,93 @@ impl Dialer {
             None => self.remotes.clone(),
         };
         let is_only = candidates.len() == 1;
-        let mut failures = Vec::new();
-        for remote in &candidates {
-            let needs_leader = failures.len() + 1 < candidates.len();
-            match self.dial_one(remote, needs_leader, is_only).await {
-                Ok(connection) => return Ok(connection),
-                Err(failure) => failures.push(failure),
-            }
+        let mut attempts = Vec::new();
+        for remote in candidates {
+            attempts.push(Attempt {
+                token: self.token.filter(|_| !remote.is_ssh),
+                remote,
+                needs_leader: !is_only,
+                is_batch: self.is_batch,
+                is_only,
+            });
         }
-        // No manager has a leader. One that runs can still report why.
-        let mut reasons = Vec::new();
-        for (remote, mut failure) in candidates.iter().zip(failures) {
-            if failure.may_lack_leader && self.followed.is_some() {
-                match self.dial_one(remote, false, is_only).await {
+        let mut failures = match self.race(&attempts).await {
+            Ok(connection) => return Ok(connection),
+            Err(failures) => failures,
+        };
+        for (attempt, failure) in attempts.iter().zip(&mut failures) {
+            if failure.may_need_prompt && !attempt.is_batch {
+                match self.dial_one(attempt).await {
                     Ok(connection) => return Ok(connection),
-                    Err(second_failure) => failure = second_failure,
+                    Err(next_failure) => *failure = next_failure,
                 }
             }
-            reasons.push(format!("{}: {}", remote.url, failure.reason));
+        }
+        // No manager has a leader. One that runs can still report why. Without a context, only the last may.
+        let skipped = if self.followed.is_some() {
+            0
+        } else {
+            attempts.len().saturating_sub(1)
+        };
+        for (attempt, failure) in attempts.iter_mut().zip(&mut failures).skip(skipped) {
+            if failure.may_lack_leader {
+                attempt.needs_leader = false;
+                match self.dial_one(attempt).await {
+                    Ok(connection) => return Ok(connection),
+                    Err(next_failure) => *failure = next_failure,
+                }
+            }
+        }
+        let mut reasons = Vec::new();
+        for (attempt, failure) in attempts.iter().zip(failures) {
+            reasons.push(format!("{}: {}", attempt.remote.url, failure.reason));
         }
         Err(NoManager(reasons))
     }
 
-    async fn dial_one(
-        &mut self,
-        remote: &RemoteHost,
-        needs_leader: bool,
-        is_only: bool,
-    ) -> Result<Connection, DialFailure> {
-        let token = self.token.filter(|_| !remote.is_ssh);
-        let stream = match token {
-            Some(token) => tls::dial(remote, token.certificate, needs_leader).await?,
-            None => ssh::dial(remote, needs_leader, self.is_batch, is_only).await?,
+    /// Returns the first connection, or the failure of each attempt.
+    async fn race(&mut self, attempts: &[Attempt]) -> Result<Connection, Vec<DialFailure>> {
+        let start = |index: usize, has_rival: bool| {
+            let mut attempt = attempts[index].clone();
+            // Two prompts would compete for the terminal.
+            attempt.is_batch |= has_rival;
+            async move { attempt.open().await }.boxed()
         };
-        let connection = Connection::open(stream, origin(remote)).await?;
+        let mut race = Race::new(attempts.len());
+        let mut failures = BTreeMap::new();
+        while let Some((index, opened)) = race.next_result(start).await {
+            let accepted = match opened {
+                Ok(connection) => self.accept(&attempts[index], connection).await,
+                Err(failure) => Err(failure),
+            };
+            match accepted {
+                Ok(connection) => return Ok(connection),
+                Err(failure) => {
+                    failures.insert(index, failure);
+                }
+            }
+        }
+        Err(failures.into_values().collect())
+    }
+
+    async fn dial_one(&mut self, attempt: &Attempt) -> Result<Connection, DialFailure> {
+        let connection = attempt.open().await?;
+        self.accept(attempt, connection).await
+    }
+
+    /// Rejects a host that is not in the context's cluster.
+    async fn accept(
+        &mut self,
+        attempt: &Attempt,
+        connection: Connection,
+    ) -> Result<Connection, DialFailure> {
         if let Some(followed) = &mut self.followed {
-            let daemon = match token {
+            let daemon = match attempt.token {
                 Some(token) => connection.daemon().with_bearer(token.bearer),
                 None => connection.daemon(),
             };
             followed
-                .check_and_learn(remote, daemon, is_only)
+                .check_and_learn(&attempt.remote, daemon, attempt.is_only)
                 .await
                 .map_err(DialFailure::new)?;
         }
@@ -175,5 +285,36 @@ fn origin(remote: &RemoteHost) -> Uri {
     match remote.url.parse() {
         Ok(url) if tls::may_be_routed(remote) => url,
         Ok(_) | Err(_) => Uri::from_static("http://muster"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_does_not_hold_up_the_later_ones() {
+        let start = |index: usize, has_rival: bool| {
+            if index < 2 {
+                pending::<bool>().boxed()
+            } else {
+                ready(has_rival).boxed()
+            }
+        };
+        let mut race = Race::new(4);
+        assert_eq!(race.next_result(start).await, Some((2, true)));
+        assert_eq!(race.started, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn addresses_that_respond_at_once_are_tried_one_at_a_time() {
+        let start = |_: usize, has_rival: bool| ready(has_rival).boxed();
+        let mut race = Race::new(2);
+        assert_eq!(race.next_result(start).await, Some((0, false)));
+        assert_eq!(race.started, 1);
+        assert_eq!(race.next_result(start).await, Some((1, false)));
+        assert_eq!(race.next_result(start).await, None);
     }
 }

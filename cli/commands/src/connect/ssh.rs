@@ -2,6 +2,10 @@
 
 use std::{io, os::fd::OwnedFd, process::Stdio, time::Duration};
 
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     net::UnixStream,
@@ -106,6 +110,19 @@ async fn command(remote: &RemoteHost, options: &[&str], connect_timeout: Duratio
     command
 }
 
+/// Stops ssh if another address has responded first. After SIGTERM, ssh restores the terminal of an open prompt.
+struct PendingLogin(Option<Child>);
+
+impl Drop for PendingLogin {
+    fn drop(&mut self) {
+        let id = self.0.as_ref().and_then(Child::id);
+        if let Some(id) = id.and_then(|id| i32::try_from(id).ok()) {
+            // It may have exited.
+            kill(Pid::from_raw(id), Signal::SIGTERM).ok();
+        }
+    }
+}
+
 /// Runs `muster dial-stdio` on the host. ssh exits when the stream is dropped.
 pub(super) async fn dial(
     remote: &RemoteHost,
@@ -131,8 +148,12 @@ pub(super) async fn dial(
     })?;
     let mut stderr = child.stderr.take().expect("it is piped");
     let mut may_lack_leader = false;
+    let mut may_need_prompt = false;
+    let mut login = PendingLogin(Some(child));
     // An HTTP/2 server speaks first, with a short frame.
-    let reason = match timeout(SSH_TIMEOUT, stream.fill_buf()).await {
+    let first_bytes = timeout(SSH_TIMEOUT, stream.fill_buf()).await;
+    let mut child = login.0.take().expect("it was set above");
+    let reason = match first_bytes {
         Ok(Ok([0, ..])) => {
             tokio::spawn(async move { tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
             return Ok(Box::new(stream));
@@ -157,13 +178,19 @@ pub(super) async fn dial(
                 .ok()
                 .and_then(|status| status.ok()?.code());
             may_lack_leader = needs_leader && code == Some(1);
-            explain(remote, code, &String::from_utf8_lossy(&said))
+            let said = String::from_utf8_lossy(&said);
+            may_need_prompt = is_batch
+                && !remote.is_learned
+                && (said.contains("Permission denied (")
+                    || said.contains("Host key verification failed"));
+            explain(remote, code, &said)
         }
     };
     drop(child.kill().await);
     Err(DialFailure {
         reason,
         may_lack_leader,
+        may_need_prompt,
     })
 }
 

@@ -84,5 +84,6 @@ pub(super) async fn dial(
     Err(DialFailure {
         reason,
         may_lack_leader: needs_leader && matches!(tls_error, Some(Error::AlertReceived(_))),
+        may_need_prompt: false,
     })
 }
