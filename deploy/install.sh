@@ -197,6 +197,12 @@ note_what_is_missing() {
     fi
 }
 
+# An earlier run may have replaced the binary, and then have failed or have been told not to start it.
+runs_installed_binary() {
+    systemctl is-active --quiet muster.service &&
+        cmp -s -- "/proc/$(systemctl show --property MainPID --value muster.service)/exe" "$target_binary"
+}
+
 start_daemon() {
     runs_here || return 0
     if ! has_systemd; then
@@ -210,7 +216,8 @@ start_daemon() {
         return 0
     fi
     started=$(date +%s)
-    if [ "$changed" = yes ] || ! systemctl is-active --quiet muster.service; then
+    if [ "$changed" = yes ] || ! runs_installed_binary; then
+        changed=yes
         systemctl restart muster.service
     fi
     await_daemon "$command_path" "$started" "to go back, run the install.sh of the version that ran before"
