@@ -43,6 +43,10 @@ impl FollowedContext {
         }
     }
 
+    pub(super) fn cluster_id(&self) -> Option<&str> {
+        self.cluster.as_ref().map(|cluster| cluster.id.as_str())
+    }
+
     pub(super) fn given_address(&self, node_id: &str) -> Option<RemoteHost> {
         self.cluster.as_ref()?.given_address(node_id)
     }

@@ -34,7 +34,7 @@ pub enum UserMachine {
     Remote,
 }
 
-/// A local socket, or managers that are tried in turn.
+/// A local socket, or managers of which the first that responds is used.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
     socket: Option<PathBuf>,
@@ -267,6 +267,21 @@ impl Host {
         }
         let template = self.remotes.iter().find(|remote| remote.is_ssh)?;
         Some(template.with_learned_name(&advertised?.to_string())?.url)
+    }
+
+    /// Returns all ssh addresses at which a manager may be. The caller must verify which node responds there.
+    pub(crate) fn ssh_addresses(&self) -> Vec<String> {
+        let candidates = match &self.followed {
+            Some(followed) => followed.candidates(&self.remotes),
+            None => self.remotes.clone(),
+        };
+        let over_ssh = candidates.into_iter().filter(|remote| remote.is_ssh);
+        over_ssh.map(|remote| remote.url).collect()
+    }
+
+    /// Returns the id of the cluster that the context has reached before.
+    pub(crate) fn cluster_id(&self) -> Option<&str> {
+        self.followed.as_ref()?.cluster_id()
     }
 
     /// Rejects a context that the user may have forgotten, for a command that changes a host's membership.

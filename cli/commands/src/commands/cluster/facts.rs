@@ -33,6 +33,11 @@ pub struct HostFacts {
     pub has_node_data: bool,
     /// Whether an installation has begun and not succeeded.
     pub is_interrupted: bool,
+    /// The ids in the usual data directory. Empty if it belongs to no node.
+    pub cluster_id: String,
+    pub node_id: String,
+    /// What `cluster upgrade` has stored until the node returns. Empty if no upgrade has begun.
+    pub upgrade_baseline: String,
     /// The daemon's own `--advertise-addr`.
     pub configured_address: Option<Address>,
     /// The host's address at which the ssh connection has arrived.
@@ -82,6 +87,9 @@ impl HostFacts {
             is_running: value("running") == "yes",
             has_node_data: value("member") == "yes",
             is_interrupted: value("interrupted") == "yes",
+            cluster_id: value("cluster_id").to_owned(),
+            node_id: value("node_id").to_owned(),
+            upgrade_baseline: value("baseline").to_owned(),
             configured_address: parse::address(value("configured_address")).ok(),
             ssh_address: value("ssh_address").parse().ok(),
             outward_address: value("outward_address").parse().ok(),

@@ -19,6 +19,8 @@ echo "version=$(muster --version | cut -d " " -f 2)"
 if timeout 60 muster --host /run/muster/muster.sock info >/dev/null; then echo running=yes; fi
 [ ! -e /var/lib/muster/member/node.json ] || echo member=yes
 [ ! -e /var/cache/muster-install/pending ] || echo interrupted=yes
+sed -En 's/^  "(cluster_id|node_id)": "(.*)",$/\1=\2/p' /var/lib/muster/member/node.json
+echo "baseline=$(cat /var/cache/muster-install/baseline)"
 
 echo "configured_address=$(grep '^MUSTER_DAEMON_ARGS=' /etc/muster/daemon.env |
     grep -o -e '--advertise-addr[= ][][A-Za-z0-9.:_-]*' | tail -n 1 | cut -c 18-)"

@@ -4,18 +4,22 @@
 //! packages are installed through ssh, so no daemon can replace its own binary. The cluster usually runs the previous
 //! release, so the command makes only requests which that release knows.
 
+mod baseline;
 mod breaks;
 mod hosts;
 mod plan;
 mod release_notes;
+mod revival;
 mod rollout;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use muster_proto::v1::LockChange;
 use muster_types::{node::NodeDescription, parse, show, time::Timestamp};
+use tokio::time::{Instant, sleep};
 
 use self::{
+    baseline::Baseline,
     breaks::ClusterFacts,
     hosts::NodeHost,
     rollout::{PendingHost, Rollout},
@@ -78,6 +82,9 @@ pub struct Args {
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const TIMEOUT_MAX: Duration = Duration::from_hours(24);
 
+/// Delay between two attempts to reach managers that are starting.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if !(TIMEOUT_MIN..=TIMEOUT_MAX).contains(&args.timeout) {
         return Err(Error::Usage(
@@ -90,12 +97,37 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let target = packages.version();
 
     context.out.note("checking the hosts");
-    let named = hosts::named(&args.hosts, args.ssh, context.out).await?;
+    let mut named = hosts::named(&args.hosts, args.ssh, context.out).await?;
     if !named.is_empty() && context.host.socket().is_some() {
         context.host = hosts::managers_among(&named)?;
     }
-    let daemon = context.connect().await?;
-    let cluster = daemon.cluster().await?;
+    let (daemon, cluster) = match reach_cluster(context).await {
+        Ok(reached) => reached,
+        Err(error) => {
+            let has_started = revival::revive(
+                &args.hosts,
+                &context.host,
+                &mut packages,
+                args.dry_run,
+                context.out,
+            )
+            .await?;
+            if !has_started {
+                return Err(error);
+            }
+            // The new daemon may be locked, which a second pass reports.
+            revival::revive(
+                &args.hosts,
+                &context.host,
+                &mut packages,
+                args.dry_run,
+                context.out,
+            )
+            .await?;
+            named = hosts::named(&args.hosts, args.ssh, context.out).await?;
+            await_cluster(context, args.timeout).await?
+        }
+    };
     let nodes = daemon.nodes().await?;
     plan::check_versions(&nodes, target, env!("CARGO_PKG_VERSION"))?;
     let hosts = hosts::of_nodes(&cluster.id, &nodes, named, &context.host, context.out).await?;
@@ -115,7 +147,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             context.environment,
         )?;
     }
-    if !pending.is_empty() {
+    if pending.values().any(|host| host.package.is_some()) {
         let name = backup_name(target, context.environment.now());
         let request = backup::create::Args {
             secret: args.secret,
@@ -143,6 +175,27 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     confirm_result(&daemon, target, context.out).await
 }
 
+async fn reach_cluster(context: &mut Context<'_>) -> Result<(Daemon, ClusterSummary), Error> {
+    let daemon = context.connect().await?;
+    let cluster = daemon.cluster().await?;
+    Ok((daemon, cluster))
+}
+
+/// Waits until the managers have a leader.
+async fn await_cluster(
+    context: &mut Context<'_>,
+    limit: Duration,
+) -> Result<(Daemon, ClusterSummary), Error> {
+    let deadline = Instant::now() + limit;
+    loop {
+        let reached = reach_cluster(context).await;
+        if reached.is_ok() || Instant::now() >= deadline {
+            return reached;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
 /// Returns the hosts that have work left by node id, each with its verified package.
 async fn pending_hosts(
     nodes: &[NodeView],
@@ -154,10 +207,15 @@ async fn pending_hosts(
     let mut pending = BTreeMap::new();
     for node in nodes {
         let host = &hosts[&node.id];
-        plan::check_node(node, &host.info, target)?;
-        let is_restarted = host.info.version == target.to_string();
-        let is_installed = is_restarted && !host.facts.is_interrupted;
-        if is_installed && !host.member.locked && plan::version_of(node) == Some(target) {
+        let has_begun = host.has_begun(target);
+        if !has_begun {
+            plan::check_node(node, host.is_locked())?;
+        }
+        let baseline = Baseline::stored(&host.facts).filter(|_| has_begun);
+        let is_installed = host.has_installed(target);
+        let has_returned =
+            baseline.is_none() && !host.is_locked() && plan::version_of(node) == Some(target);
+        if is_installed && has_returned {
             continue;
         }
         let package = if is_installed {
@@ -168,7 +226,8 @@ async fn pending_hosts(
         let pending_host = PendingHost {
             shell: host.shell.clone(),
             package,
-            is_restarted,
+            has_begun,
+            baseline,
         };
         pending.insert(node.id.clone(), pending_host);
     }

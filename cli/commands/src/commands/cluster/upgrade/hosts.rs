@@ -1,7 +1,8 @@
 //! Finds the host of each node, and checks it. Nothing here changes a host.
 //!
 //! A node does not know its address for ssh. The address comes from the command line or the context, or is derived from
-//! the node's own. Whichever it is, a host counts only as the node that its daemon says it is.
+//! the node's own. Whichever it is, a host counts only as the node that its daemon says it is. If an earlier run has
+//! left the host without a daemon, the daemon's data directory says it.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -9,9 +10,13 @@ use futures_util::{StreamExt as _, stream};
 use muster_proto::v1;
 use muster_types::node::NodeState;
 
-use super::super::{
-    facts::HostFacts,
-    shell::{Shell, SshAddress, SshFlags},
+use super::{
+    super::{
+        facts::HostFacts,
+        packages::Version,
+        shell::{Shell, SshAddress, SshFlags},
+    },
+    baseline::Baseline,
 };
 use crate::{
     connect::{Daemon, Host},
@@ -24,13 +29,40 @@ use crate::{
 /// Maximum number of hosts that are inspected at once. A jump host's sshd drops the eleventh pending login.
 const LOGINS_MAX: usize = 8;
 
-/// A host whose daemon is a member of some cluster.
+/// A host that is a member of some cluster.
 #[derive(Debug)]
 pub(super) struct NodeHost {
     pub(super) shell: Shell,
     pub(super) facts: HostFacts,
-    pub(super) info: v1::InfoResponse,
-    pub(super) member: v1::Member,
+    pub(super) cluster_id: String,
+    node_id: String,
+    /// `None` if an earlier run has left the host without a daemon.
+    pub(super) info: Option<v1::InfoResponse>,
+}
+
+impl NodeHost {
+    fn member(&self) -> Option<&v1::Member> {
+        self.info.as_ref()?.membership.as_ref()
+    }
+
+    pub(super) fn is_locked(&self) -> bool {
+        self.member().is_some_and(|member| member.locked)
+    }
+
+    fn runs(&self, version: Version) -> bool {
+        self.info
+            .as_ref()
+            .is_some_and(|info| info.version == version.to_string())
+    }
+
+    pub(super) fn has_installed(&self, version: Version) -> bool {
+        self.runs(version) && !self.facts.is_interrupted
+    }
+
+    /// Returns whether an installation has restarted the daemon, or may still do so.
+    pub(super) fn has_begun(&self, version: Version) -> bool {
+        self.runs(version) || self.info.is_none() || self.facts.is_interrupted
+    }
 }
 
 /// Returns what a daemon reports about itself, including whether it has a leader.
@@ -44,19 +76,20 @@ pub(super) async fn info(daemon: &Daemon) -> Result<v1::InfoResponse, Error> {
 
 async fn inspect(address: &SshAddress, flags: SshFlags) -> Result<NodeHost, Error> {
     let (shell, facts) = Shell::open(address, flags).await?;
-    // Only a daemon can confirm which node a host is, so nothing is installed without one.
-    if !facts.is_running && facts.is_interrupted {
-        return Err(Error::Failed(format!(
-            "an installation on {address} has not finished, and no daemon runs there; repair what its \
-             /var/cache/muster-install/log reports, start the daemon with `systemctl restart muster` or install the \
-             package by hand, and repeat this command"
-        )));
-    }
     if !facts.is_running {
-        return Err(Error::Failed(format!(
-            "no muster daemon runs on {address}; start it there with `systemctl start muster`, or read why it fails \
-             with `journalctl -u muster`, and repeat this command"
-        )));
+        if Baseline::stored(&facts).is_none() || facts.node_id.is_empty() {
+            return Err(Error::Failed(format!(
+                "no muster daemon runs on {address}; start it there with `systemctl start muster`, or read why it \
+                 fails with `journalctl -u muster`, and repeat this command"
+            )));
+        }
+        return Ok(NodeHost {
+            shell,
+            cluster_id: facts.cluster_id.clone(),
+            node_id: facts.node_id.clone(),
+            facts,
+            info: None,
+        });
     }
     let info = info(&shell.daemon().await?).await?;
     let Some(member) = info.membership.clone() else {
@@ -67,8 +100,9 @@ async fn inspect(address: &SshAddress, flags: SshFlags) -> Result<NodeHost, Erro
     Ok(NodeHost {
         shell,
         facts,
-        info,
-        member,
+        cluster_id: member.cluster_id,
+        node_id: member.node_id,
+        info: Some(info),
     })
 }
 
@@ -93,9 +127,24 @@ pub(super) async fn named(
     collect(inspections.buffered(LOGINS_MAX).collect().await, out)
 }
 
-/// Returns the way to the cluster of the named hosts, through the managers among them.
+/// Inspects the hosts that respond, and returns each node once.
+pub(super) async fn responding(addresses: &[SshAddress]) -> Vec<NodeHost> {
+    let inspections = stream::iter(addresses).map(|address| inspect(address, SshFlags::default()));
+    let results: Vec<_> = inspections.buffered(LOGINS_MAX).collect().await;
+    let mut hosts: Vec<NodeHost> = Vec::new();
+    for host in results.into_iter().flatten() {
+        if hosts.iter().all(|other| other.node_id != host.node_id) {
+            hosts.push(host);
+        }
+    }
+    hosts
+}
+
+/// Returns the way to the cluster of the named hosts, through those that may be managers.
 pub(super) fn managers_among(named: &[NodeHost]) -> Result<Host, Error> {
-    let managers = named.iter().filter(|host| host.member.manager);
+    let managers = named
+        .iter()
+        .filter(|host| host.member().is_none_or(|member| member.manager));
     let urls: Vec<String> = managers.map(|host| host.shell.url()).collect();
     if urls.is_empty() {
         return Err(Error::Usage(
@@ -118,29 +167,29 @@ pub(super) async fn of_nodes(
     let mut hosts: BTreeMap<String, NodeHost> = BTreeMap::new();
     for host in named {
         let shell = &host.shell;
-        if host.member.cluster_id != cluster_id {
+        if host.cluster_id != cluster_id {
             return Err(Error::Failed(format!(
                 "{shell} is in another cluster than {managers}; leave it out, or choose its cluster with --context"
             )));
         }
-        if !nodes.iter().any(|node| node.id == host.member.node_id) {
+        if !nodes.iter().any(|node| node.id == host.node_id) {
             return Err(Error::Failed(format!(
                 "{shell} was removed from the cluster; leave it out"
             )));
         }
-        if let Some(first) = hosts.get(&host.member.node_id) {
+        if let Some(first) = hosts.get(&host.node_id) {
             return Err(Error::Usage(format!(
                 "{} and {shell} are the same host; name it once",
                 first.shell
             )));
         }
-        hosts.insert(host.member.node_id.clone(), host);
+        hosts.insert(host.node_id.clone(), host);
     }
     let others = nodes.iter().filter(|node| !hosts.contains_key(&node.id));
     let searches = stream::iter(others).map(|node| find(node, managers));
     let results: Vec<_> = searches.buffered(LOGINS_MAX).collect().await;
     for host in collect(results, out)? {
-        hosts.insert(host.member.node_id.clone(), host);
+        hosts.insert(host.node_id.clone(), host);
     }
     Ok(hosts)
 }
@@ -161,7 +210,7 @@ async fn find(node: &NodeView, managers: &Host) -> Result<NodeHost, Error> {
         )));
     };
     match inspect(&address, SshFlags::default()).await {
-        Ok(host) if host.member.node_id == node.id => Ok(host),
+        Ok(host) if host.node_id == node.id => Ok(host),
         Ok(_) => Err(Error::Failed(format!(
             "{address} is another host than {name}; add the address of {name} to this command as USER@HOST"
         ))),

@@ -1,7 +1,7 @@
 //! The decisions of an upgrade: whether it may begin, which node is next, and when a node has returned.
 //!
-//! Each is a function of what the cluster and the hosts report now. An upgrade therefore keeps no state, and a repeated
-//! command continues it.
+//! Each is a function of what the cluster and the hosts report now. A repeated command therefore continues an
+//! upgrade, also from another machine.
 
 use std::fmt;
 
@@ -77,6 +77,15 @@ pub(super) enum Absence {
     /// Its daemon has this version.
     NotRestarted(String),
     NoEngine(String),
+    NoNetworks(String),
+    /// Has the warning about the port, with its next step.
+    PortClosed(String),
+    /// A task that served before the upgrade has no successor that serves.
+    TaskMissing {
+        task: String,
+        service: String,
+        reason: String,
+    },
     /// A request has failed with this message.
     NoResponse(String),
 }
@@ -91,9 +100,15 @@ impl fmt::Display for Absence {
             Self::ChangingRole => out.write_str("its role is changing"),
             Self::Locked => out.write_str("its manager is locked"),
             Self::Leaderless => out.write_str("its manager has no leader"),
-            Self::Rejected(reason) | Self::NoResponse(reason) => out.write_str(reason),
+            Self::Rejected(reason) | Self::NoResponse(reason) | Self::PortClosed(reason) => {
+                out.write_str(reason)
+            }
             Self::NotRestarted(version) => write!(out, "its daemon still runs version {version}"),
             Self::NoEngine(reason) => write!(out, "its container engine does not work: {reason}"),
+            Self::NoNetworks(reason) => write!(out, "its networks do not work: {reason}"),
+            Self::TaskMissing { task, reason, .. } => {
+                write!(out, "{task} no longer serves: {reason}")
+            }
         }
     }
 }
@@ -130,39 +145,19 @@ pub(super) fn absence_on_host(host: &v1::InfoResponse, target: Version) -> Optio
     }
 }
 
-/// Returns why a node has not returned from its upgrade. Its lease outlasts a restart, so only the new version proves
-/// a new session.
-pub(super) fn absence_after_upgrade(
-    before: &NodeView,
-    nodes: &[NodeView],
-    target: Version,
-) -> Option<Absence> {
-    let Some(node) = nodes.iter().find(|node| node.id == before.id) else {
-        return Some(Absence::Removed);
-    };
+/// Returns why the leader does not count on an upgraded node. Its lease outlasts a restart, so only the new version
+/// proves a new session.
+pub(super) fn absence_after_upgrade(node: &NodeView, target: Version) -> Option<Absence> {
     if version_of(node) != Some(target) {
         return Some(Absence::NoSession);
     }
-    let new_problem = engine_problem(node).filter(|_| engine_problem(before).is_none());
-    absence(node).or_else(|| new_problem.cloned().map(Absence::NoEngine))
+    absence(node)
 }
 
-fn engine_problem(node: &NodeView) -> Option<&String> {
-    node.description.as_ref()?.engine_health.problem()
-}
-
-/// Rejects a node that has failed for another reason than this upgrade. `host` is its daemon's own report.
-pub(super) fn check_node(
-    node: &NodeView,
-    host: &v1::InfoResponse,
-    target: Version,
-) -> Result<(), Error> {
-    // An earlier run has restarted it. This run unlocks it and waits for it.
-    if host.version == target.to_string() {
-        return Ok(());
-    }
+/// Rejects a node that has failed before its upgrade has begun.
+pub(super) fn check_node(node: &NodeView, is_locked: bool) -> Result<(), Error> {
     let name = node.hostname();
-    if host.membership.as_ref().is_some_and(|member| member.locked) {
+    if is_locked {
         return Err(Error::Failed(format!(
             "the manager on {name} is locked; run `muster unlock` there with the key that `muster unlock-key` prints, \
              and repeat this command"
@@ -204,13 +199,9 @@ pub(super) enum Step<'a> {
     Done,
 }
 
-/// `restarted` has the ids of the pending nodes whose daemon already runs the new version.
-pub(super) fn next_step<'a>(
-    nodes: &'a [NodeView],
-    pending: &[&str],
-    restarted: &[&str],
-) -> Step<'a> {
-    let resumed = order(nodes, restarted).first().copied();
+/// `begun` has the ids of the pending nodes whose upgrade an earlier run has begun.
+pub(super) fn next_step<'a>(nodes: &'a [NodeView], pending: &[&str], begun: &[&str]) -> Step<'a> {
+    let resumed = order(nodes, begun).first().copied();
     if let Some(node) = resumed.filter(|node| absence(node).is_some()) {
         return Step::Upgrade(node);
     }
@@ -223,8 +214,6 @@ pub(super) fn next_step<'a>(
 
 #[cfg(test)]
 mod tests {
-    use muster_types::node::EngineHealth;
-
     use super::*;
     use crate::testing::objects;
 
@@ -269,8 +258,8 @@ mod tests {
         }
     }
 
-    fn step(nodes: &[NodeView], pending: &[&str], restarted: &[&str]) -> String {
-        match next_step(nodes, pending, restarted) {
+    fn step(nodes: &[NodeView], pending: &[&str], begun: &[&str]) -> String {
+        match next_step(nodes, pending, begun) {
             Step::Upgrade(node) => format!("upgrade {}", node.id),
             Step::WaitFor(node, absence) => format!("wait for {}: {absence}", node.id),
             Step::Done => "done".to_owned(),
@@ -306,18 +295,13 @@ mod tests {
         assert_eq!(step(&nodes, &["a", "b", "c"], &["c"]), "upgrade c");
         nodes[2] = node("c", ManagerStatus::Unreachable, "0.3.0");
         assert_eq!(step(&nodes, &["a", "b", "c"], &["c"]), "upgrade c");
-        assert!(check_node(&nodes[2], &host("0.4.0", true), target()).is_ok());
     }
 
     #[test]
     fn a_node_that_has_failed_before_is_rejected() {
-        let error = |node: &NodeView, locked| {
-            check_node(node, &host("0.3.0", locked), target())
-                .unwrap_err()
-                .to_string()
-        };
+        let error = |node: &NodeView, locked| check_node(node, locked).unwrap_err().to_string();
         let mut nodes = cluster();
-        assert!(check_node(&nodes[1], &host("0.3.0", false), target()).is_ok());
+        assert!(check_node(&nodes[1], false).is_ok());
         assert!(error(&nodes[1], true).starts_with("the manager on b is locked"));
         nodes[3].state = NodeState::Down;
         assert!(error(&nodes[3], false).contains("it is down"));
@@ -326,23 +310,13 @@ mod tests {
     #[test]
     fn a_node_has_returned_once_it_works_with_the_new_version() {
         let before = node("b", ManagerStatus::Reachable, "0.3.0");
-        let after =
-            |node: &NodeView| absence_after_upgrade(&before, std::slice::from_ref(node), target());
+        let after = |node: &NodeView| absence_after_upgrade(node, target());
         assert_eq!(after(&before), Some(Absence::NoSession));
         assert_eq!(
             after(&node("b", ManagerStatus::Unreachable, "0.4.0")),
             Some(Absence::Unreachable)
         );
-        assert_eq!(
-            after(&node("x", ManagerStatus::Reachable, "0.4.0")),
-            Some(Absence::Removed)
-        );
-
-        let mut upgraded = node("b", ManagerStatus::Reachable, "0.4.0");
-        assert_eq!(after(&upgraded), None);
-        upgraded.description.as_mut().unwrap().engine_health =
-            EngineHealth::Unavailable("gone".to_owned());
-        assert_eq!(after(&upgraded), Some(Absence::NoEngine("gone".to_owned())));
+        assert_eq!(after(&node("b", ManagerStatus::Reachable, "0.4.0")), None);
 
         assert_eq!(absence_on_host(&host("0.4.0", false), target()), None);
         assert_eq!(
