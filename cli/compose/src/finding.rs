@@ -120,12 +120,20 @@ pub struct Findings {
     has_errors: bool,
     /// See [`Findings::ignore`].
     ignored_paths: BTreeMap<String, bool>,
+    /// See [`Findings::empty_variables`].
+    pub(crate) empty_variables: BTreeSet<String>,
 }
 
 impl Findings {
     /// Names files in this directory by their relative path.
     pub fn begin_in(&mut self, dir: &Path) {
         self.dir = Some(dir.to_path_buf());
+    }
+
+    /// Returns the variables that the files use, and that are empty in the caller's environment. They get no warning.
+    #[must_use]
+    pub fn empty_variables(&self) -> &BTreeSet<String> {
+        &self.empty_variables
     }
 
     /// Drops the findings that are added from now on if the nearest of these paths at or above their key has the value

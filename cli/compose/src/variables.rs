@@ -130,6 +130,15 @@ impl<'a> Variables<'a> {
         self.outside.variable(name).or_else(from_files)
     }
 
+    /// Returns whether the caller has passed the variable without a value, as GitHub does for a secret that it lacks.
+    /// An empty value in an env file does not count, because the user has written it.
+    #[must_use]
+    pub fn is_passed_empty(&self, name: &str) -> bool {
+        self.outside
+            .variable(name)
+            .is_some_and(|value| value.is_empty())
+    }
+
     /// Returns whether an env file could not be read. A finding about a missing variable would then mislead.
     #[must_use]
     pub fn is_incomplete(&self) -> bool {

@@ -25,7 +25,7 @@ pub enum LossKind {
     NoCertificate,
     /// A secret loses the content that `secret update` has given it, or gets content that may have leaked.
     OldSecret,
-    /// A variable loses its value, because the deploying machine lacks it.
+    /// A variable, a secret or a config loses its value, because the deploying machine lacks it.
     EmptyVariable,
     /// A stack with routes is removed from another machine.
     RemoveSite,

@@ -125,7 +125,9 @@ volumes: {{db: {{external: true}}}}"
     laptop.ok(&format!(
         "admin volume create db; {deploy}; PASSWORD=first {deploy}"
     ));
-    laptop.fails(deploy, "service shop_db loses the value of URL");
+    for command in [deploy.to_owned(), format!("PASSWORD= {deploy}")] {
+        laptop.fails(&command, "service shop_db loses the value of URL");
+    }
     laptop.ok("sed \"s/'db:.v'/'other:\\/v'/; s/{db: {external: true}}/{other: {}}/\" compose.yml >both.yml");
     let said = laptop.fails(
         "admin stack deploy -c both.yml shop",
@@ -134,6 +136,36 @@ volumes: {{db: {{external: true}}}}"
     assert!(said.contains("--accept empty-variable"), "{said}");
     laptop.ok("admin service inspect shop_db | grep app:first@db");
     laptop.ok(&format!("{deploy} --accept empty-variable"));
+}
+
+#[muster_lab::test(gate)]
+fn an_empty_variable_empties_a_deployed_value_only_with_consent() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
+    laptop.write(
+        "compose.yml",
+        &format!(
+            "services:
+  web: {{image: 'app:1', restart: always, environment: [TOKEN], secrets: [key], deploy: {{{QUICK}}}}}
+secrets: {{key: {{environment: KEY}}}}"
+        ),
+    );
+    let up = "admin up -p shop";
+    laptop.ok(&format!("KEY=first TOKEN=first {up}"));
+
+    let said = laptop.fails(
+        &format!("KEY= TOKEN=first {up}"),
+        "secret shop_key loses its content",
+    );
+    assert!(said.contains("--accept empty-variable"), "{said}");
+    laptop.fails(
+        &format!("KEY=first TOKEN= {up}"),
+        "service shop_web loses the value of TOKEN",
+    );
+
+    laptop.ok(&format!("KEY= TOKEN= {up} --accept empty-variable"));
+    // A value that is empty already loses nothing.
+    laptop.ok(&format!("KEY= TOKEN= {up}"));
 }
 
 #[muster_lab::test(full(embedded))]

@@ -83,6 +83,9 @@ fn fill_mapping(
         if !node.is_null() || budget.is_exceeded() {
             continue;
         }
+        if variables.is_passed_empty(name) {
+            findings.empty_variables.insert(name.clone());
+        }
         // Nothing is deployed with an unreadable env file, and a name with a value gets no warning.
         let value = variables
             .get(name)

@@ -4,7 +4,7 @@
 //! Variables are replaced after parsing and only in values, so their content cannot change the structure of the file.
 //! Every file counts against the project's limits on the number and the size of its files.
 
-use std::path::Path;
+use std::{cell::RefCell, path::Path};
 
 use muster_types::{parse, show};
 
@@ -187,7 +187,13 @@ impl VariableReplacer<'_, '_> {
             Value::Text(text) => {
                 let mut warnings = Vec::new();
                 let variables = self.variables;
-                let lookup = |name: &str| variables.get(name);
+                let empty_variables = RefCell::new(Vec::new());
+                let lookup = |name: &str| {
+                    if variables.is_passed_empty(name) {
+                        empty_variables.borrow_mut().push(name.to_owned());
+                    }
+                    variables.get(name)
+                };
                 match interpolate::expand(
                     &text.text,
                     self.dialect,
@@ -204,6 +210,7 @@ impl VariableReplacer<'_, '_> {
                     Err(InterpolationError::Required { .. }) if variables.is_incomplete() => {}
                     Err(error) => self.findings.error(node.at, "", error.to_string()),
                 }
+                self.findings.empty_variables.extend(empty_variables.take());
                 for warning in &warnings {
                     self.report(warning, node.at);
                 }

@@ -89,7 +89,10 @@ impl StacksApi {
             {
                 existing.newest_pin()
             }
-            (_, Some(content)) => {
+            (existing, Some(content)) => {
+                if existing.is_some() && content.bytes.is_empty() {
+                    remarks.losses.extend(emptying(&spec));
+                }
                 let sealed = muster_ca::files::seal(
                     &self.handle.config.cluster_key,
                     new_pin,
@@ -167,4 +170,22 @@ impl StacksApi {
         }
         Ok(false)
     }
+}
+
+/// Returns the loss of a secret or config whose content becomes empty, unless its labels accept that.
+///
+/// A CI system may pass a secret that it lacks as an empty variable, and a script may write that to a file.
+fn emptying(spec: &FileSpec) -> Option<Loss> {
+    let kind = LossKind::EmptyVariable;
+    if kind.is_accepted_by(&spec.labels) {
+        return None;
+    }
+    let object = format!("{} {}", spec.kind, spec.name);
+    Some(Loss {
+        kind,
+        description: format!(
+            "{object} loses its content, because its variable or its file is empty; give it a value"
+        ),
+        owner: Some(object),
+    })
 }

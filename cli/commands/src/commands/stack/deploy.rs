@@ -168,7 +168,7 @@ pub(in crate::commands) struct StackDeployment {
     /// Notes that are printed after the plan.
     pub notes: Vec<String>,
     pub report: ChangeReport,
-    /// The variables that the files use, and that are not set on this machine.
+    /// The variables that the files use, and that are not set or empty on this machine.
     pub unset_variables: BTreeSet<String>,
 }
 

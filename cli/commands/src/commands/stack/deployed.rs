@@ -49,9 +49,9 @@ pub(in crate::commands) async fn read_files(
     stack.read_files(&inputs, findings);
 }
 
-/// Returns the variables that the files use, and that are not set.
+/// Returns the variables that the files use, and that are not set or empty.
 pub(in crate::commands) fn unset_variables(findings: &Findings) -> BTreeSet<String> {
-    let mut unset = BTreeSet::new();
+    let mut unset = findings.empty_variables().clone();
     for finding in findings.list() {
         if let FindingKind::UnsetVariable(name) | FindingKind::UnsetEnvironment(name) =
             &finding.kind
