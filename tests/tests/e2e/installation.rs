@@ -80,6 +80,39 @@ impl Rental {
         rental
     }
 
+    /// Also writes the packages of the release to `released`, and the images.
+    fn boot_for_upgrade(count: usize, release: &ReleasedBinary) -> Self {
+        let rental = Self::boot(count);
+        rental.package(&release.path(), "released");
+        rental.write_project();
+        let image = Image::new("web:1.0.0").expect("an image");
+        rental.write_image("web.tar", "web:1.0.0", &image);
+        rental
+    }
+
+    /// Sends requests to port 8000 of the first three servers during `work`. None may fail.
+    fn with_requests(&self, work: impl FnOnce()) {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a runtime");
+        let mut loads = Vec::new();
+        for server in &self.servers[..3] {
+            let target = (server.address, 8000).into();
+            loads.push(runtime.block_on(async { Load::start(target, 2) }));
+        }
+        work();
+        for load in loads {
+            let tally = runtime.block_on(load.finish());
+            println!(
+                "FIGURE: {} of {} requests failed",
+                tally.failed, tally.requests
+            );
+            assert!(tally.requests > 0 && tally.failed == 0, "{tally:#?}");
+        }
+    }
+
     fn package(&self, binary: &Path, directory: &str) {
         let mut command = Command::new(repository().join("deploy/package.sh"));
         command.args(["--fast", "--binary"]).arg(binary);
@@ -160,33 +193,33 @@ fn setup_rejects_bad_input_before_it_changes_a_host() {
 fn an_upgrade_from_the_last_release_fails_no_request() {
     require!(present());
     let release = require!(ReleasedBinary::of(released::V0_3));
-    let rental = Rental::boot(4);
-    rental.package(&release.path(), "released");
-    let image = Image::new("web:1.0.0").expect("an image");
-    rental.write_image("web.tar", "web:1.0.0", &image);
-    rental.play("upgrade.sh", "form_the_released_cluster");
+    let rental = Rental::boot_for_upgrade(3, &release);
+    rental.play("upgrade.sh", "serve_a_project_with_the_release");
+    rental.with_requests(|| rental.play("upgrade.sh", "upgrade_the_project"));
+    rental.play("upgrade.sh", "repeat_and_reject_the_way_back");
+}
+
+#[muster_lab::test(full, minutes = 10)]
+fn an_upgrade_stops_at_each_fault_and_the_same_command_continues() {
+    require!(present());
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let rental = Rental::boot_for_upgrade(4, &release);
+    rental.play("upgrade.sh", "form_a_locked_cluster");
     rental.play("upgrade.sh", "change_nothing_without_consent");
     rental.play("upgrade.sh", "reject_a_locked_manager");
-    rental.play("upgrade.sh", "stop_at_a_host_that_does_not_return");
+    rental.with_requests(|| {
+        rental.play("upgrade.sh", "stop_at_a_failed_installation");
+        rental.play("upgrade.sh", "stop_at_a_host_that_does_not_return");
+        rental.play("upgrade.sh", "stop_at_a_task_that_does_not_return");
+        rental.play("upgrade.sh", "stop_at_a_broken_connection");
+        rental.play("upgrade.sh", "continue_with_the_leader_last");
+    });
+}
 
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .expect("a runtime");
-    let mut loads = Vec::new();
-    for manager in &rental.servers[..3] {
-        let target = (manager.address, 8000).into();
-        loads.push(runtime.block_on(async { Load::start(target, 2) }));
-    }
-    rental.play("upgrade.sh", "continue_with_the_leader_last");
-    for load in loads {
-        let tally = runtime.block_on(load.finish());
-        println!(
-            "FIGURE: {} of {} requests failed",
-            tally.failed, tally.requests
-        );
-        assert!(tally.requests > 0 && tally.failed == 0, "{tally:#?}");
-    }
-    rental.play("upgrade.sh", "repeat_and_reject_the_way_back");
+#[muster_lab::test(full, minutes = 10)]
+fn an_upgrade_continues_after_it_has_left_the_only_manager_without_a_daemon() {
+    require!(present());
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let rental = Rental::boot_for_upgrade(1, &release);
+    rental.play("upgrade.sh", "revive_the_only_manager");
 }
