@@ -37,6 +37,11 @@ pub enum DnsError {
         "{server} cannot be reached ({detail}); check that it runs, and that the managers may connect by TCP"
     )]
     Unreachable { server: String, detail: String },
+    #[error(
+        "{provider} cannot be reached ({detail}), and requests to it do not use the daemon's proxy; let the managers \
+         connect directly to port 443 of its API"
+    )]
+    UnreachableWithoutProxy { provider: String, detail: String },
     #[error("{provider} rejects a request ({detail}); check the zone {zone} there")]
     Rejected {
         provider: String,

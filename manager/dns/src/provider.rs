@@ -1,6 +1,6 @@
 //! The records of one zone at its provider.
 
-use std::{collections::BTreeSet, fmt, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, env, fmt, net::IpAddr, time::Duration};
 
 use dns_update_lite::{
     DnsRecord, DnsRecordType, DnsUpdater, Error, providers::rfc2136::DnsAddress,
@@ -13,11 +13,16 @@ use crate::{DnsError, cloudflare::CloudflareClient, credentials, lookup, one_lin
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// One call has several requests, and the library waits before it repeats one that got 429 or 503.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The beginnings of the library's errors for a request that got no response.
+const NO_RESPONSE: [&str; 2] = ["Failed to send", "Request to"];
+const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"];
 
 pub struct ZoneClient {
     pub zone: DnsZone,
     updater: DnsUpdater,
     cloudflare: Option<CloudflareClient>,
+    /// The daemon has a proxy for HTTPS. The library builds its own connector, which cannot use one.
+    bypasses_proxy: bool,
 }
 
 impl fmt::Debug for ZoneClient {
@@ -61,7 +66,11 @@ impl ZoneClient {
         } else {
             None
         };
+        let has_proxy = PROXY_VARIABLES
+            .iter()
+            .any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
         Ok(Self {
+            bypasses_proxy: has_proxy && !is_tsig,
             updater: updater.map_err(|_| malformed())?,
             cloudflare,
             zone,
@@ -128,9 +137,9 @@ impl ZoneClient {
                 secret: self.zone.credentials.clone(),
                 detail,
             }
-        } else if matches!(error, Error::Client(_))
-            || begins(&["HTTP 5", "Failed to send", "Request to"])
-        {
+        } else if self.bypasses_proxy && begins(&NO_RESPONSE) {
+            DnsError::UnreachableWithoutProxy { provider, detail }
+        } else if matches!(error, Error::Client(_)) || begins(&["HTTP 5"]) || begins(&NO_RESPONSE) {
             DnsError::Unreachable {
                 server: provider,
                 detail,
@@ -292,5 +301,34 @@ impl ZoneClient {
             .list(&format!("_muster-unused.{parent}"), DnsRecordType::CNAME)
             .await?;
         Ok((of_wildcard != records).then(|| lookup::canonical(target)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_without_a_response_names_the_proxy_that_it_has_bypassed() {
+        let zone = DnsZone {
+            name: "example.test".to_owned(),
+            provider: DnsProvider::Desec,
+            credentials: "token".to_owned(),
+            server: None,
+            resolver: None,
+            is_inherited: false,
+        };
+        let mut client = ZoneClient::open(zone, b"token").await.expect("a client");
+        for (bypasses_proxy, failure, names_proxy) in [
+            (true, "Failed to send request", true),
+            (true, "HTTP 502", false),
+            (false, "Failed to send request", false),
+        ] {
+            client.bypasses_proxy = bypasses_proxy;
+            let call = std::future::ready(Err::<(), _>(Error::Api(failure.to_owned())));
+            let message = client.call(call).await.expect_err("a failure").to_string();
+            assert!(message.contains("cannot be reached"), "{message}");
+            assert_eq!(message.contains("proxy"), names_proxy, "{message}");
+        }
     }
 }
