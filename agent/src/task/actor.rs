@@ -5,7 +5,7 @@
 //! roster. It may be dropped at any await, when the daemon stops. Its container is then left as it
 //! is and found again by its labels.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use muster_types::{
     assignment::Assignment, container::ContainerSpec, health::HealthCheck, id::TaskId,
@@ -126,6 +126,11 @@ impl StopSignal {
             // The senders of all orders are gone, and this actor exits with them.
             std::future::pending().await
         }
+    }
+
+    /// Waits for at most `delay`. Returns whether the task must stop.
+    pub(super) async fn is_given_within(&mut self, delay: Duration) -> bool {
+        tokio::time::timeout(delay, self.given()).await.is_ok()
     }
 }
 

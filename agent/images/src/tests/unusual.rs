@@ -18,6 +18,11 @@ fn image(content: &[u8]) -> ImageParts {
     ImageParts::new(&[Layer::new().file("a", content).bytes()])
 }
 
+/// Makes the registry reject the next request for the path, and demand a delay of an hour.
+fn limit(registry: &Registry, path: &str) {
+    registry.fail(path, &[Fault::Header(429, "Retry-After: 3600".to_owned())]);
+}
+
 async fn pull(name: &str, access: Option<&Credentials>) -> String {
     let home = tempfile::tempdir().expect("a directory");
     open(home.path())
@@ -107,10 +112,7 @@ async fn failing_pulls_spare_the_allowance_of_the_registry() {
     let digest = digest::of(&parts.manifest);
     let tagged = registry.push("1", &parts);
     registry.fail(&blob_path(&parts.layers[0]), &[Fault::Status(500, "")]);
-    registry.fail(
-        "/v2/web/manifests/1",
-        &[Fault::Header(429, "Retry-After: 3600".to_owned())],
-    );
+    limit(&registry, "/v2/web/manifests/1");
     for _ in 0..3 {
         store
             .pull(&format!("{}/web@{digest}", registry.address), None, &silent)
@@ -136,17 +138,12 @@ async fn failing_pulls_spare_the_allowance_of_the_registry() {
 
 #[tokio::test]
 async fn a_limit_on_pulls_does_not_hold_back_the_digest_of_a_tag() {
-    let home = tempfile::tempdir().expect("a directory");
     let registry = Registry::start();
     let parts = image(b"a");
-    let store = open(home.path());
-    let digest = digest::of(&parts.manifest);
     let tagged = registry.push("1", &parts);
+    let digest = digest::of(&parts.manifest);
     let pinned_path = format!("/v2/web/manifests/{digest}");
-    registry.fail(
-        &pinned_path,
-        &[Fault::Header(429, "Retry-After: 3600".to_owned())],
-    );
+    limit(&registry, &pinned_path);
     registry.fail(
         "/v2/web/manifests/1",
         &[Fault::Header(
@@ -154,6 +151,8 @@ async fn a_limit_on_pulls_does_not_hold_back_the_digest_of_a_tag() {
             format!("Docker-Content-Digest: {digest}"),
         )],
     );
+    let home = tempfile::tempdir().expect("a directory");
+    let store = open(home.path());
     let pinned = format!("{}/web@{digest}", registry.address);
     for _ in 0..2 {
         store

@@ -25,9 +25,8 @@ impl Actor {
             ));
             self.permit = None;
             is_hindered = true;
-            tokio::select! {
-                () = stop.given() => return false,
-                () = tokio::time::sleep(INTERVAL) => {}
+            if stop.is_given_within(INTERVAL).await {
+                return false;
             }
         }
         if is_hindered {

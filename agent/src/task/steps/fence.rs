@@ -22,9 +22,8 @@ impl Actor {
                     is_hindered = true;
                 }
             }
-            tokio::select! {
-                () = stop.given() => return false,
-                () = tokio::time::sleep(INTERVAL) => {}
+            if stop.is_given_within(INTERVAL).await {
+                return false;
             }
         }
         if is_hindered {

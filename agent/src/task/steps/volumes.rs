@@ -86,9 +86,9 @@ impl Actor {
             self.reporter.hindered(why.to_string());
             self.permit = None;
             is_hindered = true;
-            tokio::select! {
-                () = stop.given() => return false,
-                () = tokio::time::sleep(WRITER_INTERVAL + began.elapsed() * REST_FACTOR) => {}
+            let delay = WRITER_INTERVAL + began.elapsed() * REST_FACTOR;
+            if stop.is_given_within(delay).await {
+                return false;
             }
         }
         if is_hindered {
