@@ -40,7 +40,7 @@ jobs:
             platform: linux-arm64
             target: aarch64-unknown-linux-gnu
             rustflags: -C target-feature=+crt-static -C relocation-model=static
-          - runner: macos-14
+          - runner: macos-15
             platform: macos-arm64
             target: aarch64-apple-darwin
             rustflags: ""
