@@ -28,10 +28,12 @@ def query(connection, statement):
 
 class Ledger:
     def __init__(self):
-        self.postgres = psycopg.connect(host="postgres", user="postgres", password="ledger", dbname="ledger",
-                                        autocommit=True, connect_timeout=2)
-        self.mariadb = pymysql.connect(host="mariadb", user="ledger", password="ledger", database="ledger",
-                                       autocommit=True, connect_timeout=2)
+        self.postgres = psycopg.connect(
+            host="postgres", user="postgres", password="ledger", dbname="ledger", autocommit=True, connect_timeout=2
+        )
+        self.mariadb = pymysql.connect(
+            host="mariadb", user="ledger", password="ledger", database="ledger", autocommit=True, connect_timeout=2
+        )
         self.sqlite = sqlite3.connect("/db/ledger.sqlite", isolation_level=None, check_same_thread=False)
         query(self.sqlite, "pragma journal_mode = wal")
         query(self.sqlite, "pragma wal_autocheckpoint = 50")
@@ -85,7 +87,7 @@ class Handler(BaseHTTPRequestHandler):
                 body = Handler.ledger.check() if request == "check" else Handler.ledger.add(int(request))
             except AssertionError as damage:
                 body = f"damaged {damage}"
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - each of the three drivers has its own errors
                 Handler.ledger = None
                 body = f"unavailable {error!r}"
         self.send_response(200)
