@@ -111,12 +111,17 @@ misname() { # DIRECTORY FILE
 
 open_a_firewall_as_printed() {
     local setup=(muster cluster setup --package "$archive" --trust-new-hosts root@a root@b)
-    filter b drop 'iif lo accept; ct state established accept; tcp dport 22 accept'
-    local rules
-    rules=$(on b 'nft list ruleset')
-    rejects "root@a cannot reach root@b" "${setup[@]}"
-    equal "$rules" "$(on b 'nft list ruleset')"
-    are_empty a b
+    local verdict rules
+    # The last of these looks like a port at which nothing listens.
+    for verdict in drop 'reject with icmpx admin-prohibited' reject; do
+        on b 'nft flush ruleset'
+        filter b accept "iif lo accept; ct state established accept; tcp dport 22 accept; $verdict"
+        rules=$(on b 'nft list ruleset')
+        rejects "root@a cannot reach root@b" "${setup[@]}"
+        equal "$rules" "$(on b 'nft list ruleset')"
+        equal "" "$(on b 'ss -Hlnt sport 7377')"
+        are_empty a b
+    done
 
     on b "$(grep '^ *nft ' ~/output)"
     run "${setup[@]}"
