@@ -153,11 +153,13 @@ secrets: {{key: {{environment: KEY}}}}"
     let up = "admin up -p shop";
     laptop.ok(&format!("KEY=first TOKEN=first {up}"));
 
-    let said = laptop.fails(
-        &format!("KEY= TOKEN=first {up}"),
-        "secret shop_key loses its content",
-    );
-    assert!(said.contains("--accept empty-variable"), "{said}");
+    for blank in ["", "$'\\n'"] {
+        let said = laptop.fails(
+            &format!("KEY={blank} TOKEN=first {up}"),
+            "secret shop_key loses its content",
+        );
+        assert!(said.contains("--accept empty-variable"), "{said}");
+    }
     laptop.fails(
         &format!("KEY=first TOKEN= {up}"),
         "service shop_web loses the value of TOKEN",

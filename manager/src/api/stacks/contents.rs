@@ -90,7 +90,7 @@ impl StacksApi {
                 existing.newest_pin()
             }
             (existing, Some(content)) => {
-                if existing.is_some() && content.bytes.is_empty() {
+                if existing.is_some() && content.bytes.trim_ascii().is_empty() {
                     remarks.losses.extend(emptying(&spec));
                 }
                 let sealed = muster_ca::files::seal(
@@ -174,7 +174,7 @@ impl StacksApi {
 
 /// Returns the loss of a secret or config whose content becomes empty, unless its labels accept that.
 ///
-/// A CI system may pass a secret that it lacks as an empty variable, and a script may write that to a file.
+/// A CI system may pass a secret that it lacks as an empty variable, and `echo` makes a line break of that.
 fn emptying(spec: &FileSpec) -> Option<Loss> {
     let kind = LossKind::EmptyVariable;
     if kind.is_accepted_by(&spec.labels) {
