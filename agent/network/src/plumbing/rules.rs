@@ -364,7 +364,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     iifname "mu-*" oifname @bridges drop
     oifname @bridges ct state & (established | related) == 0 drop
   }
-  chain vxlan {
+  chain strangers {
     type filter hook input priority raw;
 "#,
     );
