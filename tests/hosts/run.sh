@@ -24,8 +24,9 @@ here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 repository=${here%/tests/hosts}
 package='' released='' keep=no fresh=yes steps=() docker_hosts=()
 
-say() { printf '%3d:%02d  %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
-fail() { say "FAILED: $*" >&2; exit 1; }
+# shellcheck source=tests/hosts/common.sh
+. "$here/common.sh"
+
 misused() { printf 'run.sh: %s\n' "$*" >&2; usage >&2; exit 2; }
 is_chosen() { [[ " ${steps[*]} " == *" $1 "* ]]; }
 has_docker() { [[ " ${docker_hosts[*]} " == *" $1 "* ]]; }
@@ -75,45 +76,6 @@ for tool in qemu-system-x86_64 qemu-img mmdebstrap ssh curl xz; do
     command -v "$tool" >/dev/null || fail "there is no $tool; see $here/README.md"
 done
 
-# Commands on the hosts
-
-vm() { "$here/vm.sh" "$@"; }
-on() { vm ssh "$1" "${@:2}" </dev/null; }
-# send HOST FILE NAME: copies a file to /root, which outlives a reboot.
-send() { vm ssh "$1" "cat >/root/$3" <"$2"; }
-
-# try HOST COMMAND: shows the command and its output, which stays in $output.
-try() {
-    local status=0
-    say "host$1# ${*:2}"
-    output=$(on "$@" 2>&1) || status=$?
-    [ -z "$output" ] || printf '        %s\n' "${output//$'\n'/$'\n        '}"
-    return "$status"
-}
-run() { try "$@" || fail "the command exited with $?"; }
-
-# rejected HOST PATTERN COMMAND
-rejected() {
-    ! try "$1" "${@:3}" || fail "the command succeeded"
-    grep -q -- "$2" <<<"$output" || fail "the output lacks \"$2\""
-}
-
-# await WHAT COMMAND...
-await() {
-    local deadline=$((SECONDS + ${VM_WAIT:-600}))
-    until "${@:2}" >"$scratch/last" 2>&1; do
-        [ "$SECONDS" -lt "$deadline" ] || fail "timed out waiting until $1: $(cat "$scratch/last")"
-        sleep 3
-    done
-    say "ok: $1"
-}
-
-# expect WHAT EXPECTED ACTUAL
-expect() {
-    [ "$2" = "$3" ] || fail "$1: expected"$'\n'"$2"$'\n'"but got"$'\n'"$3"
-    say "ok: $1"
-}
-
 # both FUNCTION: runs it for the two hosts at once.
 both() {
     local first status=0
@@ -125,63 +87,12 @@ both() {
     return "$status"
 }
 
-published_url=http://web.test:8000/
-url=$published_url
-responds() {
-    local flags=(-sS --noproxy '*' --max-time 60 --connect-to "::10.0.0.$1:")
-    [[ $url == http:* ]] || flags+=(--cacert "$scratch/root.pem")
-    [ "$(vm client curl "${flags[@]}" "$url" 2>&1 | tee "$scratch/response$1")" = hello ]
-}
 containers() { on "$1" "pgrep -f '^/bin/sh /bin/s'"; }
 # log_of HOST SERVICE: what image/signals has logged.
 log_of() { on "$1" "find /var/lib/{muster/engine,docker}/volumes -path '*/$2/*' -name log -exec cat {} + 2>/dev/null; true"; }
 has_started() { [ "$(log_of "$1" "$2" | tail -n 1)" = start ]; }
 
-# Requests to `url` at a host, one after another, until stop_load.
-start_load() {
-    : >"$scratch/requests"
-    touch "$scratch/loading"
-    (
-        for ((request = 0; request < 20000; request++)); do
-            [ -e "$scratch/loading" ] || break
-            if responds "$1"; then echo ok; else say "request failed: $(cat "$scratch/response$1")"; fi >>"$scratch/requests"
-            sleep 0.5
-        done
-    ) &
-    load=$!
-    await "requests to host$1 succeed" grep -q '^ok' "$scratch/requests"
-}
-
-# stop_load WHAT: sets `failed`.
-stop_load() {
-    rm "$scratch/loading"
-    wait "$load"
-    failed=$(grep -vc '^ok' "$scratch/requests" || true)
-    grep -v -m 10 '^ok' "$scratch/requests" || true
-    say "$1: $(wc -l <"$scratch/requests") requests, $failed failed"
-}
-stop_lossless_load() {
-    stop_load "$1"
-    [ "$failed" -eq 0 ] || fail "requests were lost"
-}
-
 # The cluster: host1 is the manager, and host2 a worker
-
-# An image of busybox with the scripts in image/, in the format of `docker save`.
-make_image() {
-    local tree=$scratch/image/tree digest tool
-    mkdir -p "$tree"/{bin,etc,tmp,data}
-    on 1 cat /bin/busybox >"$tree/bin/busybox"
-    for tool in sh cat httpd sleep sync tail timeout wget; do ln -s busybox "$tree/bin/$tool"; done
-    cp "$here"/image/* "$tree/bin"
-    chmod 0755 "$tree"/bin/{busybox,serve,signals}
-    tar -C "$tree" --sort=name --mtime=@0 -cf "$scratch/image/layer.tar" .
-    digest=$(sha256sum <"$scratch/image/layer.tar")
-    printf '{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":["/bin/serve"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
-        "${digest%% *}" >"$scratch/image/config.json"
-    echo '[{"Config":"config.json","RepoTags":["box:1"],"Layers":["layer.tar"]}]' >"$scratch/image/manifest.json"
-    tar -C "$scratch/image" -cf "$scratch/box.tar" manifest.json config.json layer.tar
-}
 
 boot() {
     vm up "$1"
@@ -235,18 +146,8 @@ ensure_cluster() {
     has_cluster=yes
 }
 
-# Sets `released_version`.
-unpack_released() {
-    [ -e "$scratch/released" ] || xz -dcf -- "$released" >"$scratch/released"
-    chmod 0755 "$scratch/released"
-    released_version=$("$scratch/released" --version | cut -d' ' -f2)
-    [ "$released_version" = 0.3.0 ] || fail "$released is not version 0.3.0; name the binary of that release"
-}
-
-# Installs the released version on host1, with the units and scripts of its own commit.
 install_released() {
-    git -C "$repository" archive --prefix=source/ e84df643 deploy docs LICENSE README.md | tar -x -C "$scratch"
-    DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
+    package_released
     send 1 "$scratch/muster_${released_version}_amd64.deb" released.deb
     run 1 dpkg -i released.deb
 }
@@ -673,7 +574,7 @@ scratch=$(mktemp -d)
 trap finish EXIT
 trap 'exit 1' HUP INT TERM
 
-if [ ! -e "${VM_DIR:-/var/tmp/muster-vm}/base.img" ]; then
+if [ ! -e "${VM_DIR:-/var/tmp/muster-vm}/debian12/base.img" ]; then
     say "building the hosts' image"
     vm build
 fi
@@ -683,7 +584,7 @@ if [ "$fresh" = yes ]; then
     say "booting two hosts"
     both boot
 fi
-make_image
+make_image 1 box.tar
 both send_files
 for step in "${all_steps[@]}"; do
     is_chosen "$step" || continue

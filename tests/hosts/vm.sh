@@ -1,15 +1,15 @@
 #!/bin/bash
 # Debian hosts in virtual machines, for what network namespaces cannot show: systemd, cgroup v2, a stock kernel with
 # modules, host firewalls, reboots and power cuts. Needs root, mmdebstrap, qemu-system-x86, qemu-utils, e2fsprogs,
-# iproute2 and openssh-client. It needs no KVM. See README.md.
+# iproute2 and openssh-client, and for arm64 also qemu-system-arm and qemu-user-static. It needs no KVM. See README.md.
 set -euo pipefail
 
 usage() {
     cat <<'TEXT'
 usage: vm.sh COMMAND
 
-  build             make the image, from the Debian sources that this machine's apt uses
-  up N              switch host N (1 to 9, address 10.0.0.N) on, and wait for it; its disks are made at first use
+  build [SYSTEM]    make the system's image, from the Debian sources that this machine's apt uses
+  up N [SYSTEM]     switch host N (1 to 9, address 10.0.0.N) on, and wait for it; its disks are made at first use
   wait N            wait until host N responds
   ssh N [COMMAND]   a shell or a command on host N, as root
   put N FILE...     copy files and directories to /tmp on host N
@@ -18,25 +18,48 @@ usage: vm.sh COMMAND
   cut N             cut the power of host N
   down N            shut host N down in order
   reset N           cut its power and throw its disks away
-  clean             cut the power of all hosts and remove their disks and network; the image stays
+  clean             cut the power of all hosts and remove their disks and network; the images stay
 
-Even hosts run the suite's own kernel. Odd hosts run a newer one, with the AppArmor setting of current Ubuntu.
+Systems:
+  debian12          the default; with ufw and Docker Engine; even hosts run Linux 6.1, and odd hosts Linux 6.12
+  debian13          with firewalld and Docker Engine
+  debian13-arm64    with neither
 
-VM_DIR (default /var/tmp/muster-vm), VM_NET (name of the network namespace, muster-vm), VM_SUITE (bookworm),
-VM_NEW_KERNEL (the package of the odd hosts' kernel, linux-image-6.12-amd64),
+Firewalls and Docker Engine are off at first. Odd hosts have the kernel settings of Ubuntu.
+
+VM_DIR (default /var/tmp/muster-vm), VM_NET (name of the network namespace, muster-vm),
 VM_PACKAGES (further packages, with commas), VM_CPUS (1), VM_MEMORY (2048), VM_WAIT (seconds, 600)
 TEXT
 }
 
 dir=${VM_DIR:-/var/tmp/muster-vm}
 net=${VM_NET:-muster-vm}
-suite=${VM_SUITE:-bookworm}
-packages=linux-image-amd64,${VM_NEW_KERNEL:-linux-image-6.12-amd64}
-packages+=,systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,iptables,ufw
-packages+=,docker.io,openssh-server,sudo,iproute2,procps,curl,ca-certificates,busybox-static,less${VM_PACKAGES:+,$VM_PACKAGES}
 
 fail() { echo "vm.sh: $*" >&2; exit 1; }
 inside() { nsenter --net="/run/netns/$net" "$@"; }
+
+# Sets `image`, `suite`, `architecture` and `packages`.
+choose_system() {
+    image=$dir/$1
+    packages=systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,openssh-server,sudo
+    packages+=,iproute2,procps,curl,busybox-static${VM_PACKAGES:+,$VM_PACKAGES}
+    case $1 in
+        debian12)
+            suite=bookworm
+            architecture=amd64
+            packages+=,linux-image-amd64,linux-image-6.12-amd64,ca-certificates,iptables,ufw,docker.io,less ;;
+        debian13)
+            suite=trixie
+            architecture=amd64
+            packages+=,linux-image-cloud-amd64,tiny-initramfs,linux-sysctl-defaults,ca-certificates
+            packages+=,iptables,firewalld,docker.io,docker-cli ;;
+        debian13-arm64)
+            suite=trixie
+            architecture=arm64
+            packages+=,linux-image-cloud-arm64,tiny-initramfs,linux-sysctl-defaults ;;
+        *) fail "there is no system $1; use debian12, debian13 or debian13-arm64" ;;
+    esac
+}
 
 # Runs inside the new tree, after its packages are installed.
 configure() {
@@ -50,38 +73,58 @@ configure() {
         printf '[Match]\nMACAddress=52:54:00:00:00:0%s\n[Network]\nAddress=10.0.0.%s/24\nGateway=10.0.0.254\nDNS=10.0.0.254\n' \
             "$n" "$n" >"/etc/systemd/network/host$n.network"
     done
-    # The default of Ubuntu since 25.04. The dash lets a kernel without this setting pass.
-    echo '-kernel.apparmor_restrict_unprivileged_unconfined = 1' >/etc/sysctl.d/10-apparmor.conf
     # Cheap to compute for an emulated CPU.
     echo 'KexAlgorithms curve25519-sha256' >/etc/ssh/sshd_config.d/fast.conf
     systemctl enable systemd-networkd systemd-resolved
-    systemctl disable docker.service docker.socket containerd.service nfs-server.service nfs-client.target rpcbind.service rpcbind.socket \
-        ksmbd.service
-    systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer
+    for unit in docker.service docker.socket containerd.service firewalld.service nfs-server.service nfs-client.target \
+        rpcbind.service rpcbind.socket ksmbd.service; do
+        [ ! -e "/usr/lib/systemd/system/$unit" ] || systemctl disable "$unit"
+    done
+    systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
+        dpkg-db-backup.timer getty.target serial-getty@.service user@.service
     ln -sf ../run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+    # The first boot would compile a hundred AppArmor profiles. Those that a container or its engine can meet stay.
+    find /etc/apparmor.d -maxdepth 1 -type f | grep -vE '/(busybox|crun|runc|unprivileged_userns|lsb_release)$' | xargs -r rm
+    # This initramfs only mounts the root, which shortens the build and each boot.
+    if command -v mktirfs >/dev/null; then
+        version=$(ls /usr/lib/modules)
+        mktirfs -o "/boot/initrd.img-$version" -m no -M no --include-modules=virtio_pci,virtio_blk,ext4 "$version"
+    fi
+}
+
+# The values of Ubuntu 24.04's files in sysctl.d, and the AppArmor setting that 25.04 has added, as arguments of the
+# kernel. A kernel ignores those that it lacks.
+ubuntu_settings() {
+    printf 'sysctl.%s ' kernel.apparmor_restrict_unprivileged_unconfined=1 kernel.apparmor_restrict_unprivileged_userns=1 \
+        kernel.kptr_restrict=1 kernel.yama.ptrace_scope=1 vm.max_map_count=1048576 vm.mmap_min_addr=65536 \
+        net.ipv4.conf.{all,default}.rp_filter=2 net.ipv6.conf.{all,default}.use_tempaddr=2 \
+        fs.protected_{fifos,hardlinks,symlinks}=1 fs.protected_regular=2
 }
 
 build() {
-    local tree=$dir/tree sources versions
-    [ ! -e "$dir/base.img" ] || fail "$dir/base.img exists; run \`vm.sh clean\` and remove it to build another"
-    mkdir -p "$dir"
+    local tree=$image/tree sources versions
+    [ ! -e "$image/base.img" ] || fail "$image/base.img exists; run \`vm.sh clean\` and remove it to build another"
+    mkdir -p "$image"
     # shellcheck disable=SC2016 # apt fills these in
     sources=$(apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' 'Origin: Debian' 'Created-By: Packages' |
-        grep -E " $suite(-updates|-security)? " | sort -u) || fail "apt knows no source for $suite; run apt-get update"
+        sed -En "s/ [a-z]+(-updates|-security)? main$/ $suite\1 main/p" | sort -u)
+    [ -n "$sources" ] || fail "apt knows no source of Debian; run apt-get update"
     [ -f "$dir/key" ] || ssh-keygen -q -t ed25519 -N '' -C muster-vm -f "$dir/key"
-    { declare -f configure; echo configure; } >"$dir/configure"
+    { declare -f configure; echo configure; } >"$image/configure"
     rm -rf --one-file-system "$tree"
+    # The hook of tiny-initramfs would choose the modules of this machine.
+    [[ $packages != *tiny-initramfs* ]] || export INITRD=No
     # shellcheck disable=SC2016 # mmdebstrap fills in $1
-    mmdebstrap --variant=apt --include="$packages" --dpkgopt=force-unsafe-io \
-        --customize-hook="chroot \"\$1\" bash -e <'$dir/configure'" "$suite" "$tree" - <<<"$sources"
+    mmdebstrap --variant=apt --architectures="$architecture" --include="$packages" --dpkgopt=force-unsafe-io \
+        --customize-hook="chroot \"\$1\" bash -e <'$image/configure'" "$suite" "$tree" - <<<"$sources"
     install -D -m 0600 "$dir/key.pub" "$tree/root/.ssh/authorized_keys"
     mapfile -t versions < <(find "$tree/boot" -name 'vmlinuz-*' -printf '%f\n' | cut -d- -f2- | sort -V)
-    cp "$tree/boot/vmlinuz-${versions[0]}" "$dir/kernel.stock"
-    cp "$tree/boot/initrd.img-${versions[0]}" "$dir/initrd.stock"
-    cp "$tree/boot/vmlinuz-${versions[-1]}" "$dir/kernel.new"
-    cp "$tree/boot/initrd.img-${versions[-1]}" "$dir/initrd.new"
-    mke2fs -q -t ext4 -E lazy_itable_init=0 -d "$tree" "$dir/base.new" 8G
-    mv "$dir/base.new" "$dir/base.img"
+    cp "$tree/boot/vmlinuz-${versions[0]}" "$image/kernel.stock"
+    cp "$tree/boot/initrd.img-${versions[0]}" "$image/initrd.stock"
+    cp "$tree/boot/vmlinuz-${versions[-1]}" "$image/kernel.new"
+    cp "$tree/boot/initrd.img-${versions[-1]}" "$image/initrd.new"
+    mke2fs -q -t ext4 -E lazy_itable_init=0 -d "$tree" "$image/base.new" 8G
+    mv "$image/base.new" "$image/base.img"
     rm -rf --one-file-system "$tree"
 }
 
@@ -100,23 +143,38 @@ running() {
     pid=$(cat "$dir/host$1.pid" 2>/dev/null) && grep -qsaF "$dir/host$1.pid" "/proc/$pid/cmdline"
 }
 
+# up N [SYSTEM]
 up() {
-    local host=$dir/host$1 kernel=stock
-    [ $(($1 % 2)) -eq 0 ] || kernel=new
-    [ -f "$dir/base.img" ] || fail "there is no image; run \`vm.sh build\`"
-    [ -f "$dir/kernel.$kernel" ] || fail "the image lacks a kernel; remove $dir/base.img, and run \`vm.sh build\`"
+    local host=$dir/host$1 kernel=stock system emulator arguments
+    system=$(cat "$host.system" 2>/dev/null) || system=${2:-debian12}
+    [ "$system" = "${2:-$system}" ] || fail "host$1 has the system $system; run \`vm.sh reset $1\` first"
+    choose_system "$system"
+    [ -f "$image/base.img" ] || fail "there is no image; run \`vm.sh build $system\`"
+    arguments="root=/dev/vda ro mitigations=off loglevel=4 systemd.hostname=host$1"
+    if [ $(($1 % 2)) -eq 1 ]; then
+        kernel=new
+        arguments+=" $(ubuntu_settings)"
+    fi
+    if [ "$architecture" = amd64 ]; then
+        emulator=(qemu-system-x86_64 -cpu 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq')
+        arguments+=" console=ttyS0 no_timer_check"
+    else
+        # The core of common ARM servers. It lacks pointer authentication, which is slow to emulate.
+        emulator=(qemu-system-aarch64 -machine virt -cpu neoverse-n1)
+        arguments+=" console=ttyAMA0"
+    fi
     ! running "$1" || fail "host$1 runs already"
     make_network
-    [ -f "$host.qcow2" ] || qemu-img create -q -f qcow2 -F raw -b "$dir/base.img" "$host.qcow2"
+    echo "$system" >"$host.system"
+    [ -f "$host.qcow2" ] || qemu-img create -q -f qcow2 -F raw -b "$image/base.img" "$host.qcow2"
     [ -f "$host.spare.qcow2" ] || qemu-img create -q -f qcow2 "$host.spare.qcow2" 2G
     if ! inside ip link show "tap$1" >/dev/null 2>&1; then
         inside ip tuntap add "tap$1" mode tap vnet_hdr
         inside ip link set "tap$1" master switch up
     fi
-    inside qemu-system-x86_64 -accel tcg -cpu qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq \
+    inside "${emulator[@]}" -accel tcg \
         -smp "${VM_CPUS:-1}" -m "${VM_MEMORY:-2048}" -nodefaults -display none -daemonize -pidfile "$host.pid" \
-        -kernel "$dir/kernel.$kernel" -initrd "$dir/initrd.$kernel" \
-        -append "root=/dev/vda ro console=ttyS0 mitigations=off no_timer_check loglevel=4 systemd.hostname=host$1" \
+        -kernel "$image/kernel.$kernel" -initrd "$image/initrd.$kernel" -append "$arguments" \
         -drive "file=$host.qcow2,if=virtio" -drive "file=$host.spare.qcow2,if=virtio" -device virtio-rng-pci \
         -netdev "tap,id=net,ifname=tap$1,script=no,downscript=no" -device "virtio-net-pci,netdev=net,mac=52:54:00:00:00:0$1,romfile=" \
         -chardev "file,id=console,path=$host.console,append=on" -serial chardev:console
@@ -180,8 +238,8 @@ case $command in
         shift ;;
 esac
 case $command in
-    build) build ;;
-    up) up "$n" ;;
+    build) choose_system "${1:-debian12}"; build ;;
+    up) up "$n" "$@" ;;
     wait) await "$n" ;;
     ssh) remote "$n" "$@" ;;
     put) for file; do tar -C "$(dirname "$file")" -ch "$(basename "$file")" | remote "$n" tar -C /tmp -x; done ;;
