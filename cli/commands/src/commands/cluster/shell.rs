@@ -35,6 +35,13 @@ const LOGIN_MARK: &str = "\nmuster-login=";
 const EXIT_NO_SUDO: i32 = 77;
 const EXIT_NO_SSH: i32 = 125;
 const EXIT_SSH: i32 = 255;
+/// Parts of OpenSSH's messages about a connection that broke after the login. An upload begins before the script does.
+const SESSION_LOST: [&str; 4] = [
+    "client_loop: ",
+    "Read from remote host ",
+    " closed by remote host.",
+    "Timeout, server ",
+];
 
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub struct SshFlags {
@@ -283,9 +290,7 @@ fn interpret(address: &SshAddress, output: &Output) -> Result<ScriptOutput, Stri
             uses_sudo: login == "sudo",
             stdout: rest.to_owned(),
         }),
-        (Some(_), Some(EXIT_SSH) | None) => Err(format!(
-            "the connection to {address} broke; run this command again, and it continues"
-        )),
+        (Some(_), Some(EXIT_SSH) | None) => Err(explain_loss(address)),
         (Some(_), Some(_)) => Err(format!("on {address}: {reason}")),
         (None, Some(EXIT_NO_SSH)) => {
             Err("there is no ssh on this machine; install OpenSSH's client".to_owned())
@@ -299,6 +304,10 @@ fn interpret(address: &SshAddress, output: &Output) -> Result<ScriptOutput, Stri
             "the login {address} runs no shell commands ({reason}); name a user who has a POSIX shell"
         )),
     }
+}
+
+fn explain_loss(address: &SshAddress) -> String {
+    format!("the connection to {address} broke; run this command again, and it continues")
 }
 
 /// OpenSSH has one exit code for all of its errors, so only its messages distinguish them.
@@ -318,6 +327,8 @@ fn explain_login(address: &SshAddress, stderr: &str, reason: &str) -> String {
             "{address} asks for a password or rejects your key; load your key with `ssh-add`, or install it with \
              `ssh-copy-id {destination}`"
         )
+    } else if SESSION_LOST.iter().any(|message| stderr.contains(message)) {
+        explain_loss(address)
     } else {
         format!("cannot reach {address} ({reason}); check it with `ssh {destination}`")
     }
@@ -386,6 +397,7 @@ mod tests {
             (255, "", "Host key verification failed.", "--trust-new"),
             (77, "", "sudo: a password is required", "NOPASSWD"),
             (255, started, "", "run this command again"),
+            (255, "", "client_loop: send disconnect", "ops@a broke"),
             (1, started, "banner\nno space", "on ops@a: no space"),
             (0, "log in as ubuntu\n", "", "runs no shell commands"),
         ] {
