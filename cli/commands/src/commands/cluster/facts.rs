@@ -51,10 +51,24 @@ pub struct HostFacts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Firewall {
     Ufw,
-    Firewalld,
+    /// Has the zone of the interface that leads to other networks.
+    Firewalld(String),
     Iptables,
     /// Has the family, the table and the name of the chain, such as `inet filter input`.
     Nftables(String),
+}
+
+impl Firewall {
+    fn parse(value: &str) -> Option<Self> {
+        let (name, detail) = value.split_once(' ').unwrap_or((value, ""));
+        match name {
+            "ufw" => Some(Self::Ufw),
+            "firewalld" => Some(Self::Firewalld(one_line(detail))),
+            "iptables" => Some(Self::Iptables),
+            "nftables" => Some(Self::Nftables(one_line(detail))),
+            _ => None,
+        }
+    }
 }
 
 impl HostFacts {
@@ -93,14 +107,7 @@ impl HostFacts {
             configured_address: parse::address(value("configured_address")).ok(),
             ssh_address: value("ssh_address").parse().ok(),
             outward_address: value("outward_address").parse().ok(),
-            firewall: match value("firewall") {
-                "ufw" => Some(Firewall::Ufw),
-                "firewalld" => Some(Firewall::Firewalld),
-                "iptables" => Some(Firewall::Iptables),
-                other => other
-                    .strip_prefix("nftables ")
-                    .map(|chain| Firewall::Nftables(one_line(chain))),
-            },
+            firewall: Firewall::parse(value("firewall")),
         }
     }
 }

@@ -26,12 +26,15 @@ echo "configured_address=$(grep '^MUSTER_DAEMON_ARGS=' /etc/muster/daemon.env |
     grep -o -e '--advertise-addr[= ][][A-Za-z0-9.:_-]*' | tail -n 1 | cut -c 18-)"
 echo "ssh_address=$(echo "$SSH_CONNECTION" | cut -d " " -f 3)"
 # Queries the routing table only. No packet is sent.
-echo "outward_address=$(ip -4 route get 192.0.2.1 | grep -o 'src [0-9.]*' | cut -c 5-)"
+route=$(ip -4 route get 192.0.2.1)
+echo "outward_address=$(echo "$route" | grep -o 'src [0-9.]*' | cut -c 5-)"
 
 if ufw status | grep -q '^Status: active'; then
     echo firewall=ufw
-elif firewall-cmd --state >/dev/null; then
-    echo firewall=firewalld
+elif default_zone=$(firewall-cmd --get-default-zone); then
+    interface=$(echo "$route" | grep -o 'dev [^ ]*' | cut -c 5-)
+    zone=$(firewall-cmd --get-zone-of-interface="$interface") || zone=$default_zone
+    echo "firewall=firewalld $zone"
 elif iptables -S INPUT | grep -Eq '^-P INPUT DROP|^-A INPUT -j (DROP|REJECT)'; then
     echo firewall=iptables
 else

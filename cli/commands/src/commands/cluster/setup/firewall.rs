@@ -24,7 +24,7 @@ pub(super) fn instructions(
     commands.extend(other_rules(firewall));
     let (name, remark) = match firewall {
         Firewall::Ufw => ("ufw", ""),
-        Firewall::Firewalld => ("firewalld", ""),
+        Firewall::Firewalld(_) => ("firewalld", ""),
         Firewall::Iptables => ("iptables", ", and save the rules"),
         Firewall::Nftables(_) => ("nftables", ", and add the rules to /etc/nftables.conf"),
     };
@@ -39,7 +39,9 @@ fn node_rule(firewall: &Firewall, port: u16, source: Option<IpAddr>) -> String {
     let Some(source) = source else {
         return match firewall {
             Firewall::Ufw => format!("ufw allow {port}/tcp"),
-            Firewall::Firewalld => format!("firewall-cmd --permanent --add-port={port}/tcp"),
+            Firewall::Firewalld(zone) => {
+                format!("firewall-cmd --permanent --zone={zone} --add-port={port}/tcp")
+            }
             Firewall::Iptables => format!("iptables -I INPUT -p tcp --dport {port} -j ACCEPT"),
             Firewall::Nftables(chain) => format!("nft insert rule {chain} tcp dport {port} accept"),
         };
@@ -51,9 +53,9 @@ fn node_rule(firewall: &Firewall, port: u16, source: Option<IpAddr>) -> String {
     };
     match firewall {
         Firewall::Ufw => format!("ufw allow from {source} to any port {port} proto tcp"),
-        Firewall::Firewalld => format!(
-            "firewall-cmd --permanent --add-rich-rule='rule family={family} source address={source} port \
-             port={port} protocol=tcp accept'"
+        Firewall::Firewalld(zone) => format!(
+            "firewall-cmd --permanent --zone={zone} --add-rich-rule='rule family={family} source \
+             address={source} port port={port} protocol=tcp accept'"
         ),
         Firewall::Iptables => {
             format!("{iptables} -I INPUT -s {source} -p tcp --dport {port} -j ACCEPT")
@@ -68,8 +70,8 @@ fn node_rule(firewall: &Firewall, port: u16, source: Option<IpAddr>) -> String {
 fn other_rules(firewall: &Firewall) -> Vec<String> {
     match firewall {
         Firewall::Ufw => vec!["ufw allow 80,443/tcp".to_owned()],
-        Firewall::Firewalld => vec![
-            "firewall-cmd --permanent --add-port=80/tcp --add-port=443/tcp".to_owned(),
+        Firewall::Firewalld(zone) => vec![
+            format!("firewall-cmd --permanent --zone={zone} --add-port=80/tcp --add-port=443/tcp"),
             "firewall-cmd --permanent --zone=trusted --add-interface=mu-+ --add-interface=muster-+"
                 .to_owned(),
             "firewall-cmd --reload".to_owned(),
@@ -113,8 +115,9 @@ mod tests {
     #[test]
     fn a_node_with_a_name_needs_the_port_open_to_all() {
         let peers = [Some(IpAddr::from([10, 0, 0, 2])), None];
-        let text = instructions("root@a", &Firewall::Firewalld, 7377, &peers);
-        assert!(text.contains("--add-port=7377/tcp") && !text.contains("10.0.0.2"));
+        let firewall = Firewall::Firewalld("work".to_owned());
+        let text = instructions("root@a", &firewall, 7377, &peers);
+        assert!(text.contains("--zone=work --add-port=7377/tcp") && !text.contains("10.0.0.2"));
         assert!(text.ends_with("firewall-cmd --reload"));
     }
 }
