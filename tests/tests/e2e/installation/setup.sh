@@ -135,16 +135,20 @@ reject_unfit_clusters() {
     rejects "is older than" "${setup[@]}" --package older
 
     muster cluster update --autolock true >/dev/null
-    muster unlock-key --quiet >unlock-key
+    muster unlock-key --quiet >unlock.key
     on a 'systemctl restart muster'
     eventually on a 'muster info >/dev/null'
     rejects "the manager root@a is locked" "${setup[@]}" --package dist
-    muster -H ssh://root@a unlock <unlock-key
+    muster -H ssh://root@a unlock <unlock.key
     eventually muster node ls
 
     # Without a manager, this would be a second cluster under the name of the first.
     rejects --name muster cluster setup --package dist root@c
     are_empty c
+    # No mirror is in reach, so apt cannot get a dependency that it does not find installed.
+    on c "sed -i 's/^Package: nftables\$/Package: hidden/' /var/lib/dpkg/status"
+    rejects "apt cannot install nftables" muster cluster setup --package dist --name other root@c
+    on c "sed -i 's/^Package: hidden\$/Package: nftables/' /var/lib/dpkg/status"
     run muster cluster setup --package dist --name other root@c
     rejects "root@c is in another cluster" "${setup[@]}" --package dist
     equal "a b" "$(nodes '{{.Hostname}}')"

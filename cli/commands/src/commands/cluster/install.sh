@@ -66,6 +66,8 @@ touch "$directory/pending"
 sync "$directory"
 if ! ("install_$format" && check_daemon) </dev/null >"$log" 2>&1 9>&-; then
     reason=$(grep -E '^(muster|install.sh): ' "$log" | tail -n 1 | cut -d " " -f 2-)
+    # apt's last line blames held packages for a dependency that it cannot get.
+    [ -n "$reason" ] || reason=$(sed -n 's/.* Depends: \([^ ]*\) .*/apt cannot install \1/p' "$log" | tail -n 1)
     fail "the installation failed (${reason:-$(tail -n 1 "$log")}); see $log there, and run this command again after the repair"
 fi
 rm "$directory/pending"
