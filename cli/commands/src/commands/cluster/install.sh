@@ -26,8 +26,12 @@ apt_install() {
 install_deb() {
     # apt does nothing while dpkg has unfinished work.
     [ "$was_interrupted" = no ] || dpkg --configure --pending || true
+    apt_install && return 0
+    # The package is unpacked, so the lists are not the cause, and a second attempt would hide the first one's error.
+    if dpkg-query --status muster | grep -q '^Status: .* half-configured'; then return 1; fi
     # A new host may have no lists of packages, or outdated ones, and apt needs them for the dependencies.
-    apt_install || { apt-get update || true; apt_install; }
+    apt-get update || true
+    apt_install
 }
 
 install_archive() {
