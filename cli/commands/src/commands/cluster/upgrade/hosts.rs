@@ -215,7 +215,7 @@ async fn find(node: &NodeView, managers: &Host) -> Result<NodeHost, Error> {
             "{address} is another host than {name}; add the address of {name} to this command as USER@HOST"
         ))),
         Err(error) if node.state == NodeState::Down => Err(Error::Failed(format!(
-            "{name} is down: {error}\nif the host is gone for good, remove it with `muster node rm {}`",
+            "{name} is down: {error}\nif the host is gone for good, remove it with `muster node rm --force {}`",
             node.id
         ))),
         Err(error) => Err(Error::Failed(format!(
