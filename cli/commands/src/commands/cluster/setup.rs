@@ -108,6 +108,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         Some(index) => with_progress("the leader", context.out, list_nodes(&shells[index])).await?,
         None => Vec::new(),
     };
+    let node_ids: Vec<&str> = nodes.iter().map(|node| node.id.as_str()).collect();
+    plan::check_members(&hosts, &node_ids)?;
     let size = plan::ClusterSize::of(&nodes);
     let version = packages.as_ref().map(Packages::version);
     let plan = plan::make(&hosts, manager, size, version, args.managers)?;

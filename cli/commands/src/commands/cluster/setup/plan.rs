@@ -157,9 +157,14 @@ pub(super) fn find_manager(hosts: &[InspectedHost]) -> Result<Option<usize>, Err
     if hosts[0].member.is_none() {
         return Ok(None);
     }
-    let is_manager =
-        |host: &InspectedHost| host.member.as_ref().is_some_and(|member| member.manager);
-    hosts.iter().position(is_manager).map(Some).ok_or_else(|| {
+    let working = hosts.iter().position(|host| {
+        let member = host.member.as_ref();
+        member.is_some_and(|member| member.manager && !member.leaderless)
+    });
+    if working.is_none() {
+        check_leader(hosts)?;
+    }
+    working.map(Some).ok_or_else(|| {
         Error::Failed(format!(
             "{} is a worker of a cluster, and none of the hosts is a manager; name one of its managers first",
             hosts[0].name
@@ -207,10 +212,32 @@ fn check_membership(host: &InspectedHost, first: &InspectedHost) -> Result<(), E
             "the manager {name} is locked; run `muster -H {url} unlock`, and then this command again"
         )));
     }
-    if member.leaderless {
-        return Err(Error::Failed(format!(
-            "the cluster of {name} has no leader; see which managers are missing with `muster -H {url} status`"
-        )));
+    Ok(())
+}
+
+/// `node_ids` are those that a working manager lists. A host that was removed while it was down may not know it yet.
+pub(super) fn check_members(hosts: &[InspectedHost], node_ids: &[&str]) -> Result<(), Error> {
+    for host in hosts {
+        if let Some(member) = &host.member
+            && !node_ids.contains(&member.node_id.as_str())
+        {
+            return Err(Error::Failed(format!(
+                "{} was removed from the cluster; to add it again, first run `muster -H {} leave --force`",
+                host.name, host.url
+            )));
+        }
+    }
+    check_leader(hosts)
+}
+
+fn check_leader(hosts: &[InspectedHost]) -> Result<(), Error> {
+    for host in hosts {
+        if host.member.as_ref().is_some_and(|member| member.leaderless) {
+            return Err(Error::Failed(format!(
+                "{} reaches no leader; see which managers are missing with `muster -H {} status`",
+                host.name, host.url
+            )));
+        }
     }
     Ok(())
 }
@@ -295,6 +322,18 @@ fn check_addresses(hosts: &[InspectedHost]) -> Result<(), Error> {
         {
             return Err(Error::Failed(format!(
                 "{name} is in the cluster at {address} already; leave its --advertise-addr out"
+            )));
+        }
+        // The probes would miss this for a member, which sends no greeting.
+        if hosts.len() > 1 && address.ip().is_some_and(|ip| ip.is_loopback()) {
+            let next_step = if host.member.is_some() {
+                "set another --advertise-addr in its /etc/muster/daemon.env, and restart its daemon"
+                    .to_owned()
+            } else {
+                format!("name one that the others reach with --advertise-addr {name}=ADDRESS")
+            };
+            return Err(Error::Failed(format!(
+                "{name} has the address {address}, which leads every host to itself; {next_step}"
             )));
         }
         if let Some((_, other)) = taken.iter().find(|(other, _)| *other == address) {

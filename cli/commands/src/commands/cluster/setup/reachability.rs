@@ -2,7 +2,7 @@
 //! their firewalls.
 //!
 //! A firewall that rejects a connection can look exactly like a closed port. Each new host therefore listens at its
-//! port during the check.
+//! port during the check. It greets with its name, because a wrong address may lead to another of the hosts.
 
 use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 use muster_types::{
@@ -37,6 +37,15 @@ struct Peer {
 impl Peer {
     fn port(&self) -> u16 {
         self.address.port.unwrap_or(PORT_DEFAULT)
+    }
+
+    /// Returns the line that a client receives first. Only the listener of this check sends one.
+    fn greeting(&self) -> &str {
+        if self.is_new && self.is_listening {
+            &self.name
+        } else {
+            ""
+        }
     }
 }
 
@@ -141,7 +150,8 @@ async fn listen(target: &Target, peer: &Peer) -> Result<Option<RunningScript>, E
     // A router may forward another advertised port to the usual one.
     let mut ports = vec![PORT_DEFAULT.to_string(), peer.port().to_string()];
     ports.dedup();
-    let args: Vec<&str> = ports.iter().map(String::as_str).collect();
+    let mut args = vec![peer.name.as_str()];
+    args.extend(ports.iter().map(String::as_str));
     target.shell.start(LISTEN_SCRIPT, &args).await.map(Some)
 }
 
@@ -157,6 +167,7 @@ async fn probe(target: &Target, source: usize, peers: &[Peer]) -> Result<Vec<usi
         [
             peers[index].address.host.clone(),
             peers[index].port().to_string(),
+            peers[index].greeting().to_owned(),
         ]
     };
     let args: Vec<String> = destinations.iter().copied().flat_map(words).collect();

@@ -145,6 +145,25 @@ fn hosts_are_added_through_a_working_manager() {
 }
 
 #[test]
+fn a_removed_manager_is_not_taken_for_a_cluster_without_a_leader() {
+    let mut hosts = [1, 2].map(|number| member(number, Role::Manager));
+    hosts[0].member.as_mut().unwrap().leaderless = true;
+    assert_says(&usual(&hosts[..1]), "h1 reaches no leader");
+    assert_eq!(find_manager(&hosts).unwrap(), Some(1));
+    let rejection = |node_ids: &[&str]| check_members(&hosts, node_ids).unwrap_err().to_string();
+    assert_says(&rejection(&["n2"]), "h1 was removed");
+    assert_says(&rejection(&["n1", "n2"]), "h1 reaches no leader");
+}
+
+#[test]
+fn only_a_single_host_may_have_a_loopback_address() {
+    let mut hosts = [1, 2].map(empty);
+    hosts[0].requested_address = Some(parse::address("127.0.0.1").unwrap());
+    assert_eq!(usual(&hosts[..1]), "+init");
+    assert_says(&usual(&hosts), "leads every host to itself");
+}
+
+#[test]
 fn hosts_and_their_addresses_must_differ() {
     let mut twin = empty(1);
     twin.name = "alias".to_owned();
