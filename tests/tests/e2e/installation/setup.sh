@@ -85,6 +85,9 @@ reject_unfit_hosts() {
 
     on b 'ip address add 192.168.77.1/32 dev lo'
     rejects "root@a cannot reach root@b" "${setup[@]}" root@b --advertise-addr b=192.168.77.1
+    rejects "leads every host to itself" "${setup[@]}" root@b --advertise-addr b=127.0.0.1
+    rejects "root@a cannot reach root@b" "${setup[@]}" root@b --advertise-addr "a=$(address b)" \
+        --advertise-addr "b=$(address a)"
     are_empty a b
 }
 
