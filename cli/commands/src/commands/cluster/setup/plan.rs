@@ -200,10 +200,17 @@ fn check_membership(host: &InspectedHost, first: &InspectedHost) -> Result<(), E
         return Ok(());
     };
     let cluster_id = &member.cluster_id;
-    if first.member.as_ref().map(|first| &first.cluster_id) != Some(cluster_id) {
+    let Some(first_member) = &first.member else {
         return Err(Error::Failed(format!(
-            "{name} is in another cluster ({cluster_id}) than {}; leave it out, name it first to add the others to \
-             its cluster, or take it out of that cluster with `muster -H {url} leave`",
+            "{name} is in a cluster already, and {} is not; to add hosts to that cluster, name one of its managers \
+             first; for a new cluster, leave {name} out",
+            first.name
+        )));
+    };
+    if first_member.cluster_id != *cluster_id {
+        return Err(Error::Failed(format!(
+            "{name} is in another cluster ({cluster_id}) than {}; leave it out, or take it out of that cluster \
+             with `muster -H {url} leave`",
             first.name
         )));
     }

@@ -123,7 +123,7 @@ fn a_second_manager_is_not_added_without_a_third() {
 fn a_host_of_another_cluster_is_rejected() {
     assert_says(
         &usual(&[empty(1), member(2, Role::Manager)]),
-        "h2 is in another cluster",
+        "name one of its managers first",
     );
     let mut foreign = member(2, Role::Worker);
     foreign.member.as_mut().unwrap().cluster_id = "c2".to_owned();
