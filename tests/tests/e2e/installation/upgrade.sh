@@ -116,7 +116,10 @@ change_nothing_without_consent() {
     run "${upgrade[@]}" --dry-run
     shows "may concern this cluster"
     shows "nothing was changed"
-    rejects --yes "${upgrade[@]}"
+    shows "a backup of the cluster's state"
+    rejects "cannot write the backup" "${upgrade[@]}" --dry-run --backup-dir missing
+    rejects --yes muster cluster upgrade --package dist
+    shows --key-file
     equal "$daemons" "$(daemon_ids a b c d)"
     equal "" "$(find . -name '*.backup')"
 }

@@ -33,6 +33,13 @@ pub struct SecretFlags {
 }
 
 impl SecretFlags {
+    /// Returns whether the secret would come from a prompt. It reads no file, because a pipe can be read only once.
+    pub(crate) fn needs_prompt(&self, environment: &dyn CommandEnvironment) -> bool {
+        self.key_file.is_none()
+            && self.passphrase_file.is_none()
+            && environment.variable(VARIABLE).is_none()
+    }
+
     /// Returns the secret for a new backup. A passphrase has to have a minimum length, and is typed
     /// twice.
     pub(super) fn for_new_backup(

@@ -91,6 +91,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "--timeout is out of range; choose one from 1s to 24h".to_owned(),
         ));
     }
+    if let Err(error) = tempfile::tempfile_in(&args.backup_dir) {
+        return Err(Error::Failed(format!(
+            "cannot write the backup to {}: {}; name another directory with --backup-dir",
+            args.backup_dir.display(),
+            error.kind()
+        )));
+    }
     let mut packages = Packages::open(&args.packages)
         .await?
         .ok_or_else(packages::missing)?;
@@ -135,19 +142,37 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 
     let has_concerns = show_breaks(&daemon, &cluster, &nodes, context.out).await?;
     show_order(&nodes, &pending, target, context.out)?;
+    let needs_backup = pending.values().any(|host| host.package.is_some());
+    let needs_passphrase = needs_backup && args.secret.needs_prompt(context.environment);
     if args.dry_run {
+        if needs_backup {
+            context.out.line(format_args!(
+                "a backup of the cluster's state would be written to {} first",
+                args.backup_dir.display()
+            ))?;
+        }
+        if needs_passphrase {
+            context.out.line(
+                "the command would prompt for its passphrase; a script adds --key-file or --passphrase-file",
+            )?;
+        }
         return context
             .out
             .line("this was a dry run, and nothing was changed");
     }
     if has_concerns && !args.yes {
+        let condition = if needs_passphrase {
+            "you have read the breaking changes above, and with --key-file or --passphrase-file for the backup"
+        } else {
+            "you have read the breaking changes above"
+        };
         terminal::confirm_change(
             &format!("upgrade the cluster to {target}? [y/N] "),
-            "you have read the breaking changes above",
+            condition,
             context.environment,
         )?;
     }
-    if pending.values().any(|host| host.package.is_some()) {
+    if needs_backup {
         let name = backup_name(target, context.environment.now());
         let request = backup::create::Args {
             secret: args.secret,
