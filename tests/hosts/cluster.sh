@@ -67,7 +67,9 @@ make_laptop() {
     # ssh takes the home directory from /etc/passwd, so a script names the configuration.
     printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$laptop_home/ssh_config" >"$laptop_home/bin/ssh"
     chmod 0755 "$laptop_home"/bin/*
-    printf 'IdentityFile %s\nUserKnownHostsFile %s\n' "$dir/key" "$laptop_home/known_hosts" >"$laptop_home/ssh_config"
+    # A login takes seconds, so the commands share one connection to each host.
+    printf '%s\n' "IdentityFile $dir/key" "UserKnownHostsFile $laptop_home/known_hosts" 'ControlMaster auto' \
+        "ControlPath $laptop_home/%h.ssh" 'ControlPersist 300' >"$laptop_home/ssh_config"
     ln -sfn "$packages" "$laptop_home/dist"
 }
 
@@ -93,7 +95,16 @@ boot() {
 }
 
 # task_on HOST COMMAND: runs the command in the task of the service `boxHOST`.
-task_on() { muster exec "box$1" sh -c "$2"; }
+# A busy emulated host misses the deadline for a new connection between nodes, so that failure is repeated.
+task_on() {
+    local attempt
+    for attempt in 1 2 3 4 5; do
+        if muster exec "box$1" sh -c "$2" 2>"$scratch/error"; then return 0; fi
+        say "attempt $attempt in box$1: $(cat "$scratch/error")" >&2
+        grep -q 'lost the connection to node' "$scratch/error" || break
+    done
+    return 1
+}
 servers() { on "$1" pgrep -x httpd; }
 is_out_of_memory() { muster service ps --no-trunc "$1" | grep 'out of memory'; }
 has_replicas() { muster service ls --format '{{.Name}} {{.Replicas}}' | grep "^$1 $2"; }
@@ -165,10 +176,11 @@ step_containers() {
         expect "memory.max, cpu.max and pids.max of box$host" "$((64 << 20)) 50000 100000 50" \
             "$(task_on "$host" 'cd /sys/fs/cgroup && cat memory.max cpu.max pids.max' | xargs)"
         expect "box$host has a seccomp filter" $'Seccomp:\t2' "$(task_on "$host" 'busybox grep Seccomp: /proc/self/status')"
-        # This needs no capability, so only the filter or AppArmor can deny it.
-        ! try_laptop exec "box$host" busybox unshare --user busybox true || fail "box$host has created a user namespace"
-        grep -q 'not permitted' <<<"$output" || fail "the filter has not denied the call"
-        laptop exec "box$host" sh -c 'cat /proc/self/attr/current; sleep 30 & kill $! && kill -0 1'
+        # This needs no capability, and AppArmor would deny it with another error.
+        expect "the filter denies a user namespace in box$host" 'Operation not permitted' \
+            "$(task_on "$host" 'busybox unshare --user busybox true 2>&1 | busybox sed "s/.*: //"')"
+        expect "the processes of box$host are confined, and signal each other" '(enforce)' \
+            "$(task_on "$host" 'sleep 30 & kill $! && kill -0 1 && busybox cut -d " " -f 2 /proc/self/attr/current')"
         run "$host" muster doctor
     done
     expect "host1 has the settings of Ubuntu" '1 1 2' \
@@ -185,7 +197,7 @@ step_firewalld() {
     url=$published_url
     start_load 1
     for host in 1 2; do run "$host" firewall-cmd --reload; done
-    stop_load "the reload of firewalld"
+    stop_lossless_load "the reload of firewalld"
     check_traffic
     for host in 1 2; do run "$host" muster doctor; done
     laptop status

@@ -151,6 +151,8 @@ up() {
     choose_system "$system"
     [ -f "$image/base.img" ] || fail "there is no image; run \`vm.sh build $system\`"
     arguments="root=/dev/vda ro mitigations=off loglevel=4 systemd.hostname=host$1"
+    # On a busy machine, systemd would restart its own services in a loop.
+    arguments+=" systemd.service_watchdogs=no systemd.default_timeout_start_sec=600"
     if [ $(($1 % 2)) -eq 1 ]; then
         kernel=new
         arguments+=" $(ubuntu_settings)"
