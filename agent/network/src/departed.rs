@@ -89,6 +89,7 @@ impl DepartedTasks {
                     tasks: Vec::new(),
                     member_names: Vec::new(),
                     has_fixed_address: false,
+                    awaits_successor: false,
                 });
             let mut task = task.clone();
             mark_gone(&mut task, Duration::ZERO);

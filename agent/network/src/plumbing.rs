@@ -400,7 +400,7 @@ impl Plumbing {
     }
 
     async fn listing(&self) -> Result<Option<String>, PlumbingError> {
-        let listing = nft::list(&["table", "ip", &rules::table(self.node)]).await;
+        let listing = nft::list_stateless(&["table", "ip", &rules::table(self.node)]).await;
         listing.map_err(PlumbingError::Rules)
     }
 }

@@ -34,6 +34,7 @@ use crate::{
     departed::DepartedTasks,
     drain::Drain,
     flows::Flows,
+    holds::Holds,
     lost_nodes,
     names::DnsServer,
     passed,
@@ -271,6 +272,7 @@ async fn follow(
     let mut tunnel_problems = tunnels.problems();
     let mut flows = Flows::default();
     let mut departed = DepartedTasks::default();
+    let mut holds = Holds::default();
     let mut lost = shared.lost.subscribe();
     let mut changes = RemovalWatcher::listen();
     let mut repairs = Repairs::default();
@@ -280,8 +282,9 @@ async fn follow(
             devices.mark_unchanged();
             // The addresses of departed tasks are on this host, and need no tunnel.
             tunnels.set(view.clone());
-            let view =
-                Arc::new(departed.complete(&view, &lost.borrow_and_update(), Instant::now()));
+            let mut view = departed.complete(&view, &lost.borrow_and_update(), Instant::now());
+            holds.apply(&mut view, Instant::now());
+            let view = Arc::new(view);
             names.set(view.clone());
             let applied = plumbing.apply(&view).await;
             repairs.note(applied.repaired);
@@ -322,6 +325,7 @@ async fn follow(
         };
         tokio::select! {
             () = move_flows => {}
+            () = holds.next_expiry() => {}
             () = changes.next() => {}
             changed = orders.changed() => changed.map_err(io::Error::other)?,
             changed = lost.changed() => changed.map_err(io::Error::other)?,

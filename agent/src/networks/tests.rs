@@ -39,6 +39,7 @@ fn service(network: u128, id: u128) -> NetworkService {
         stack: String::new(),
         member_names: Vec::new(),
         has_fixed_address: false,
+        awaits_successor: false,
     }
 }
 

@@ -288,6 +288,7 @@ impl From<&NetworkService> for v1::NetworkService {
             stack: domain.stack.clone(),
             member_names: domain.member_names.clone(),
             has_fixed_address: domain.has_fixed_address,
+            awaits_successor: domain.awaits_successor,
             virtual_address: domain.virtual_address.map(|address| address.to_string()),
             tasks: domain.tasks.iter().map(Into::into).collect(),
         }
@@ -307,6 +308,7 @@ impl TryFrom<v1::NetworkService> for NetworkService {
             stack: wire.stack,
             member_names: wire.member_names,
             has_fixed_address: wire.has_fixed_address,
+            awaits_successor: wire.awaits_successor,
             virtual_address: virtual_address.transpose()?,
             tasks: field::list("tasks", wire.tasks)?,
         })

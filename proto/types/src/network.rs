@@ -390,6 +390,9 @@ pub struct NetworkService {
     /// The user has chosen the virtual address. Other containers of the network see the tasks connect from it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_fixed_address: bool,
+    /// No task is ready because of a planned replacement. New TCP connections to the virtual address wait.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_successor: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -76,6 +76,7 @@ pub(crate) fn service(
         stack: String::new(),
         member_names: Vec::new(),
         has_fixed_address: false,
+        awaits_successor: false,
     }
 }
 

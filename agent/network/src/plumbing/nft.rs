@@ -30,6 +30,11 @@ pub(super) async fn list_terse(what: &[&str]) -> io::Result<Option<String>> {
     listing(&[&["--terse", "list"], what].concat()).await
 }
 
+/// The same without the remaining times of elements, which differ in each listing.
+pub(super) async fn list_stateless(what: &[&str]) -> io::Result<Option<String>> {
+    listing(&[&["--stateless", "list"], what].concat()).await
+}
+
 async fn listing(arguments: &[&str]) -> io::Result<Option<String>> {
     let output = start(arguments)?.wait_with_output().await?;
     if output.status.success() {

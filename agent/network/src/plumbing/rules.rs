@@ -32,8 +32,12 @@ pub(super) const FIRST_VXLAN: u32 = 1 << 23;
 /// Length of the suffix of a node's id in the name of its table. A host has few nodes.
 const NODE_CHARS: usize = 8;
 
+/// Type of the sets that make connections wait. [`crate::holds`] empties them earlier. The kernel's timeout is for a
+/// network process that has died.
+const EXPIRING_ADDRESSES: &str = "ipv4_addr; timeout 20s";
+
 /// Sets and maps of the table with their types. Their elements can be replaced one set at a time.
-const SETS: [(&str, &str, &str); 14] = [
+const SETS: [(&str, &str, &str); 17] = [
     ("gateways", "map", "ifname : ipv4_addr"),
     ("bridges", "set", "ifname"),
     ("same", "set", "ifname . ifname"),
@@ -48,6 +52,9 @@ const SETS: [(&str, &str, &str); 14] = [
     ("kept", "set", "ipv4_addr"),
     ("dns", "set", "ipv4_addr"),
     ("fixed", "map", "ifname . ipv4_addr : ipv4_addr"),
+    ("held", "set", EXPIRING_ADDRESSES),
+    ("awaited", "set", EXPIRING_ADDRESSES),
+    ("exempt", "set", "ipv4_addr . ipv4_addr"),
 ];
 
 /// Gateway address that this node has put on each bridge, by name of the bridge. The table keeps
@@ -151,6 +158,7 @@ impl Rules {
         for task in service.tasks.iter().filter(|task| !task.keep_for.is_zero()) {
             self.add("kept", task.address.to_string());
         }
+        let is_held = service.awaits_successor && ready.is_empty();
         // Connections that the client's own host sends on outlast the task.
         let is_late = |task: &&NetworkTask| {
             leaving.contains(&task.task_id)
@@ -159,8 +167,13 @@ impl Rules {
         for task in service.tasks.iter().filter(is_late) {
             // Clients of the virtual address arrive only at the leaving task's own host. Those of a standby must
             // not get the primary.
-            let next = if task.role.is_some() || task.is_member && !leaving.contains(&task.task_id)
-            {
+            let is_distinct =
+                task.role.is_some() || task.is_member && !leaving.contains(&task.task_id);
+            // Other hosts send clients here until they have changed their own rules.
+            if is_held && !is_distinct {
+                self.add("held", task.address.to_string());
+            }
+            let next = if is_distinct {
                 staying
                     .iter()
                     .find(|other| other.names.last() == task.names.last())
@@ -181,6 +194,16 @@ impl Rules {
         let bridge = bridge(service.network_id);
         self.add("virtual", address.to_string());
         self.add("services", format!("{bridge:?} . {address} : goto {chain}"));
+        if is_held {
+            self.add("held", address.to_string());
+        }
+        if service.awaits_successor {
+            self.add("awaited", address.to_string());
+            // A successor that searches for its peers must not wait for itself.
+            for task in &service.tasks {
+                self.add("exempt", format!("{} . {address}", task.address));
+            }
+        }
         if service.has_fixed_address {
             // The packets that reset the connections to a task that is gone must keep its address.
             for task in &service.tasks {
@@ -306,11 +329,17 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     // dropped until this host has noticed the return, because the replies would be refused.
     // A connection gets its `fixed` source address on the host of the container that accepts it. Every host has that
     // address on its bridge, so the replies reach no other host before they are translated back.
+    // A connection to a `held` address waits because its SYN is dropped, and the client sends it again. The drop comes
+    // before the connection table confirms the entry, so the next SYN gets a new translation. Behind an `awaited`
+    // address, a task may not listen yet. Its refusal removes the entry and is dropped, with the same effect.
     let mut text = String::from(
         r#"  chain refuse {
     ip daddr @kept tcp flags == ack ct status assured drop
     meta l4proto tcp reject with tcp reset
     meta l4proto udp reject
+  }
+  chain refusal {
+    ct direction reply ct status & assured == 0 ct original ip saddr . ct original ip daddr != @exempt drop
   }
   chain internal {
     ct state established,related accept
@@ -319,6 +348,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
   }
   chain own {
     type nat hook prerouting priority dstnat - 11;
+    ip daddr @held iifname @bridges tcp flags & (syn | ack) == syn ip saddr . ip daddr != @exempt drop
     ip saddr @tasks meta l4proto { tcp, udp } iifname . ip daddr vmap @services
     ip saddr @tasks ip daddr 127.0.0.11 meta l4proto { tcp, udp } th dport 53 dnat to iifname map @gateways
     ip daddr @dns meta l4proto { tcp, udp } th dport 53 dnat to iifname map @gateways
@@ -356,6 +386,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     ip daddr 127.0.0.0/8 drop
     ip daddr @gone jump refuse
     ip saddr @kept ip saddr @gone drop
+    tcp flags & (rst | ack) == rst | ack ct original ip daddr @awaited jump refusal
     iifname . oifname @same accept
     iifname @internal drop
     oifname @internal drop
@@ -500,6 +531,7 @@ mod tests {
             stack: String::new(),
             member_names: Vec::new(),
             has_fixed_address: false,
+            awaits_successor: false,
         }
     }
 
@@ -577,6 +609,33 @@ mod tests {
         let text = rules(&view).whole();
         assert!(text.contains("chain service-10.1.254.1 {\n    dnat to 10.1.1.1\n"));
         assert!(!text.contains("add element ip muster-00000001 late"));
+    }
+
+    #[test]
+    fn connections_wait_for_a_successor_also_at_the_address_of_the_old_task() {
+        let mut view = view();
+        let service = &mut view.services[0];
+        service.awaits_successor = true;
+        service.tasks.truncate(2);
+        service.tasks[0].is_ready = false;
+        service.tasks[1].is_ready = false;
+        let waiting = rules(&view);
+        let held = ["10.1.1.1", "10.1.254.1"];
+        assert_eq!(
+            waiting.sets["held"],
+            BTreeSet::from(held.map(str::to_owned))
+        );
+        let exempt = ["10.1.1.1 . 10.1.254.1", "10.1.1.2 . 10.1.254.1"];
+        assert_eq!(
+            waiting.sets["exempt"],
+            BTreeSet::from(exempt.map(str::to_owned))
+        );
+
+        view.services[0].tasks[1].is_ready = true;
+        let ready = rules(&view);
+        assert!(ready.has_chains_of(&waiting));
+        assert!(ready.sets["held"].is_empty());
+        assert!(ready.sets["awaited"].contains("10.1.254.1"));
     }
 
     #[test]

@@ -164,6 +164,7 @@ mod tests {
             stack: String::new(),
             member_names: Vec::new(),
             has_fixed_address: false,
+            awaits_successor: false,
         });
         view
     }

@@ -123,6 +123,7 @@ impl Lab {
             stack: String::new(),
             member_names: Vec::new(),
             has_fixed_address: false,
+            awaits_successor: false,
         });
         view
     }
@@ -270,6 +271,7 @@ impl Tls {
 
 fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
+    muster_network::limit_unsent_bytes(socket)?;
     let socket = socket2::SockRef::from(socket);
     let keepalive = socket2::TcpKeepalive::new()
         .with_time(SILENT_MAX / 2)

@@ -155,6 +155,8 @@ impl TouchedObjects {
         }
         self.networks |= before.and_then(networks::task_network_part)
             != after.and_then(networks::task_network_part);
+        self.networks |= before.is_some_and(networks::successors::is_candidate)
+            != after.is_some_and(networks::successors::is_candidate);
     }
 }
 

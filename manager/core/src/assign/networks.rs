@@ -1,6 +1,8 @@
 //! Each node's view of its networks. A node knows the networks that it has tasks in, with all
 //! services, tasks and nodes there.
 
+pub(crate) mod successors;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -115,6 +117,7 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
                 has_fixed_address: known
                     .zip(name)
                     .is_some_and(|(service, name)| service.spec.fixed_address(name).is_some()),
+                awaits_successor: false,
             }
         });
         match holder {
@@ -133,9 +136,16 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
     }
     for service in services.values_mut() {
         service.tasks.sort_by_key(|task| task.task_id);
-        if service.tasks.iter().any(|task| task.role.is_some()) {
+        let has_roles = service.tasks.iter().any(|task| task.role.is_some());
+        if has_roles {
             follow_primary(state, service);
-        } else if !service.tasks.iter().any(|task| task.is_ready) {
+        }
+        if service.tasks.iter().any(|task| task.is_ready) {
+            continue;
+        }
+        service.awaits_successor = service.virtual_address.is_some()
+            && successors::is_awaited(state, service.service_id, down);
+        if !has_roles {
             for task in &mut service.tasks {
                 task.is_ready = state.task(task.task_id).is_some_and(stands_in);
             }
@@ -236,6 +246,7 @@ fn container_view(
         }],
         member_names: Vec::new(),
         has_fixed_address: false,
+        awaits_successor: false,
     }
 }
 

@@ -210,6 +210,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
                 stack: "shop".to_owned(),
                 member_names: Vec::new(),
                 has_fixed_address: virtual_address.is_some(),
+                awaits_successor: virtual_address.is_none(),
             },
         )
 }

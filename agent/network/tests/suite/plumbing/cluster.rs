@@ -97,6 +97,7 @@ impl Cluster {
             stack: String::new(),
             member_names: Vec::new(),
             has_fixed_address: false,
+            awaits_successor: false,
         });
         address
     }

@@ -68,6 +68,7 @@ fn with_networks() -> DaemonState {
         stack: String::new(),
         member_names: Vec::new(),
         has_fixed_address: false,
+        awaits_successor: false,
     }];
     world
 }

@@ -1,0 +1,141 @@
+//! Decides how long new connections wait for the successor of a service's task.
+//!
+//! The managers say that a service awaits a successor. This process counts the time itself, so the wait also ends
+//! without the managers and without the daemon. A hold continues after the successor has become ready, because a task
+//! without a health check is ready before it listens.
+
+use std::{collections::BTreeMap, future::pending, time::Duration};
+
+use muster_types::id::{NetworkId, ServiceId};
+use tokio::time::{Instant, sleep_until};
+
+use crate::View;
+
+/// Maximum duration of a hold. Routes and published ports wait as long.
+const HOLD_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(crate) struct Holds {
+    services: BTreeMap<(NetworkId, ServiceId), Hold>,
+    /// The earliest expiry among the holds that are in the rules.
+    next_expiry: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    expires_at: Instant,
+    /// The managers still await the successor. Such a hold is kept after its expiry, so it does not begin again.
+    is_requested: bool,
+}
+
+impl Holds {
+    /// Sets `awaits_successor` for exactly the services whose connections wait at this time.
+    pub(crate) fn apply(&mut self, view: &mut View, now: Instant) {
+        let before = std::mem::take(&mut self.services);
+        for service in &mut view.services {
+            let key = (service.network_id, service.service_id);
+            let is_requested = service.awaits_successor;
+            let known = before.get(&key);
+            let expires_at = if is_requested {
+                let continued = known.filter(|hold| hold.is_requested);
+                Some(continued.map_or(now + HOLD_MAX, |hold| hold.expires_at))
+            } else {
+                known
+                    .map(|hold| hold.expires_at)
+                    .filter(|at| *at > now && service.tasks.iter().any(|task| task.is_ready))
+            };
+            service.awaits_successor = expires_at.is_some_and(|at| at > now);
+            if let Some(expires_at) = expires_at {
+                let hold = Hold {
+                    expires_at,
+                    is_requested,
+                };
+                self.services.insert(key, hold);
+            }
+        }
+        let expiries = self.services.values().map(|hold| hold.expires_at);
+        self.next_expiry = expiries.filter(|at| *at > now).min();
+    }
+
+    /// Returns when [`Holds::apply`] has to be called again, although the view is the same.
+    pub(crate) async fn next_expiry(&self) {
+        match self.next_expiry {
+            Some(at) => sleep_until(at).await,
+            None => pending().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_types::id::NodeId;
+
+    use super::*;
+    use crate::names::fixture;
+
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    enum Phase {
+        Replacing,
+        Ready,
+        Lost,
+    }
+
+    /// Applies one view for each pair of a second and a phase. Returns whether connections wait after each.
+    fn waits(views: &[(u64, Phase)]) -> Vec<bool> {
+        let start = Instant::now();
+        let mut holds = Holds::default();
+        let mut results = Vec::new();
+        for &(second, phase) in views {
+            let mut service = fixture::service(1, &["db"], Some("10.1.0.2"), &["10.1.0.3"]);
+            service.awaits_successor = phase == Phase::Replacing;
+            service.tasks[0].is_ready = phase == Phase::Ready;
+            let mut view = View::empty(NodeId::from_bits(1));
+            view.services.push(service);
+            holds.apply(&mut view, start + Duration::from_secs(second));
+            let is_held = view.services[0].awaits_successor;
+            assert_eq!(holds.next_expiry.is_some(), is_held);
+            results.push(is_held);
+        }
+        results
+    }
+
+    #[test]
+    fn a_hold_expires_although_the_view_stays_the_same() {
+        let views = [0, 14, 15, 16, 60].map(|second| (second, Phase::Replacing));
+        assert_eq!(waits(&views), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_hold_covers_a_ready_successor_that_may_not_listen_yet() {
+        let views = [
+            (0, Phase::Ready),
+            (1, Phase::Replacing),
+            (2, Phase::Ready),
+            (16, Phase::Ready),
+        ];
+        assert_eq!(waits(&views), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_loss_ends_a_hold() {
+        let views = [
+            (0, Phase::Replacing),
+            (1, Phase::Ready),
+            (2, Phase::Lost),
+            (3, Phase::Ready),
+        ];
+        assert_eq!(waits(&views), [true, true, false, false]);
+    }
+
+    #[test]
+    fn each_replacement_gets_the_whole_time() {
+        let views = [
+            (0, Phase::Replacing),
+            (1, Phase::Ready),
+            (10, Phase::Replacing),
+            (24, Phase::Replacing),
+            (25, Phase::Replacing),
+        ];
+        assert_eq!(waits(&views), [true, true, true, true, false]);
+    }
+}
