@@ -49,6 +49,7 @@ mod failed_disks;
 mod failover;
 mod foreign_containers;
 mod former_data;
+mod held_connections;
 mod host_loss;
 mod host_paths;
 mod hosts;

@@ -1,0 +1,106 @@
+//! New connections between services wait during a planned replacement, and are refused after a loss.
+
+use muster_lab::{require, wait};
+use muster_tests::{
+    binary,
+    busybox::{self, BusyboxCluster},
+};
+
+/// Serves the container's host name, after a time in which nothing listens.
+const SERVER: &str = "echo $$ >/tmp/pid; sleep 2; exec serve";
+
+/// Creates a server on any host but the first, and waits until it listens.
+fn create_server(lab: &BusyboxCluster, flags: &str) {
+    let first = lab.cluster[0].node_id();
+    let rest = format!("--network app --init --constraint node.id!={first} {flags} IMAGE sh -c");
+    lab.create_with("server", &rest, &[SERVER]);
+    lab.until_shell("server", "wget -qO- http://127.0.0.1/");
+}
+
+/// Creates a client on the first host. It requests the server by name, over a new connection each time.
+fn create_client(lab: &BusyboxCluster) {
+    let script = ": >/tmp/errors; while sleep 0.05; do wget -qO- http://server/ >>/tmp/served 2>>/tmp/errors || \
+                  echo failed >>/tmp/errors; done";
+    lab.create_with(
+        "client",
+        "HOST0 --network app --init --health-cmd true IMAGE sh -c",
+        &[script],
+    );
+    lab.until_shell("client", &has_reached(1));
+}
+
+/// Returns a script that succeeds once this number of tasks has responded to the client.
+fn has_reached(tasks: usize) -> String {
+    format!("[ $(sort -u /tmp/served | wc -l) -ge {tasks} ]")
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn no_request_fails_while_a_service_that_stops_first_is_replaced() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 3);
+    lab.muster("network create app");
+    create_server(&lab, "--mount source=media,target=/media");
+    create_client(&lab);
+    let node = lab.cluster[lab.host_of_volume(0, "media")].node_id();
+    let changes = [
+        // Without a health check, the successor is ready before it listens.
+        "service update --quiet --force server".to_owned(),
+        "service update --quiet --health-tcp 80 --health-start-period 1m server".to_owned(),
+        "service rollback --quiet server".to_owned(),
+        format!("node update --availability drain --wait {node}"),
+    ];
+    for (index, change) in changes.iter().enumerate() {
+        lab.muster(change);
+        lab.until_shell("client", &has_reached(index + 2));
+        let errors = lab.shell("client", "cat /tmp/errors");
+        assert_eq!(errors.trim(), "", "during `{change}`");
+    }
+    let served = lab.shell("client", "wc -l </tmp/served");
+    println!("FIGURE: 0 of {} requests failed", served.trim());
+}
+
+#[muster_lab::test(full(embedded, docker), failover)]
+fn connections_are_refused_after_a_task_is_killed_or_its_host_is_lost() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 3);
+    lab.muster("network create app");
+    let spare = lab.cluster[2].node_id();
+    lab.muster(&format!("node update --availability pause {spare}"));
+    create_server(
+        &lab,
+        "--update-order stop-first --health-tcp 80 --health-start-period 1m",
+    );
+    lab.muster(&format!("node update --availability active {spare}"));
+    create_client(&lab);
+
+    lab.power_off(1);
+    assert_refused_until_reached(&lab, 2);
+
+    lab.shell("client", ": >/tmp/errors");
+    // The command may end with its container.
+    drop(lab.try_shell("server", "kill -9 $(cat /tmp/pid)"));
+    assert_refused_until_reached(&lab, 3);
+}
+
+/// Checks that the client's host holds no connection until this number of tasks has responded.
+fn assert_refused_until_reached(lab: &BusyboxCluster, tasks: usize) {
+    wait::until("the next task to respond", || {
+        let listed = lab
+            .hosts
+            .command(0, "nft")
+            .args(["list", "ruleset"])
+            .output();
+        let rules = String::from_utf8(listed.expect("nft runs").stdout).expect("text");
+        let (_, rest) = rules.split_once("set held {").expect("the set exists");
+        let (held, _) = rest.split_once('}').expect("the set ends");
+        assert!(!held.contains("elements"), "{rules}");
+        let printed = lab.try_shell("client", &has_reached(tasks));
+        if printed.status.success() {
+            Ok(())
+        } else {
+            Err(printed)
+        }
+    });
+    let errors = lab.shell("client", "cat /tmp/errors");
+    assert!(errors.contains("Connection refused"), "{errors}");
+}
