@@ -13,6 +13,8 @@
 //! Deliberately absent: certificates and sockets, which [`LinkConnector`] hides, and bridges.
 
 mod devices;
+mod fair_queue;
+mod flow;
 mod frames;
 mod hosts;
 mod link;
@@ -38,7 +40,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::hosts::is_of_this_host;
 use self::{
     devices::Devices,
     peer::{Links, Peer},
@@ -46,13 +47,14 @@ use self::{
     switch::Routes,
     table::Table,
 };
+pub use self::{hosts::is_of_this_host, link::limit_unsent_bytes};
 use crate::{secured::TlsLink, view::View};
 
 /// Time after which a device that is missing is made again. It is rare that somebody removes one.
 const REPAIRED_EVERY: Duration = Duration::from_secs(2);
 
 /// Opens connections to other nodes. An implementation notices within seconds that the peer's host has
-/// failed, and sends small writes at once (`TCP_NODELAY`).
+/// failed, sends small writes at once (`TCP_NODELAY`), and calls [`limit_unsent_bytes`].
 pub trait LinkConnector: fmt::Debug + Send + Sync {
     /// Connects to the process of this kind on exactly this node.
     fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>>;

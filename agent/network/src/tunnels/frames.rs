@@ -46,6 +46,15 @@ impl<'a> Frame<'a> {
         self.address(6)
     }
 
+    pub(super) fn ether_type(self) -> [u8; 2] {
+        [self.bytes[FRAME_MIN - 2], self.bytes[FRAME_MIN - 1]]
+    }
+
+    /// Returns the bytes after the Ethernet header.
+    pub(super) fn payload(self) -> &'a [u8] {
+        &self.bytes[FRAME_MIN..]
+    }
+
     fn address(self, offset: usize) -> Mac {
         let mut address = Mac::default();
         let start = VIRTIO_BYTES + offset;

@@ -1,9 +1,14 @@
 //! One connection to a peer. Both ends first send the version of the protocol, then frames.
 
-use std::{io, time::Duration};
+use std::{
+    io::{self, IoSlice},
+    time::Duration,
+};
 
+use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
     time::timeout,
 };
 
@@ -19,6 +24,9 @@ const VERSION: u8 = 1;
 const GREETED_WITHIN: Duration = Duration::from_secs(5);
 /// Size of the buffer for received frames, in bytes: the largest frame and one TLS record.
 const RECEIVED_BYTES_MAX: usize = HEADER_BYTES + FRAME_MAX + (16 << 10);
+/// A socket takes no further frames while it has this many bytes that it has not sent. They take 10 ms at
+/// 100 Mbit/s. Bytes in flight do not count, so the limit does not slow a link with a long round trip.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
@@ -26,6 +34,11 @@ pub(super) enum LinkError {
     Broken(#[from] io::Error),
     #[error("it speaks version {0} of the protocol, and this node version {VERSION}")]
     Version(u8),
+}
+
+/// Makes the frames of a tunnel wait in its queue, where one flow can overtake another, and not in its socket.
+pub fn limit_unsent_bytes(socket: &TcpStream) -> io::Result<()> {
+    SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
 }
 
 /// Exchanges the versions.
@@ -80,10 +93,19 @@ async fn send(
     mut writer: impl AsyncWrite + Unpin,
     mut queue: QueueReceiver<'_>,
 ) -> io::Result<Never> {
-    let mut frames = Vec::new();
+    let mut frames: Vec<Vec<u8>> = Vec::new();
     loop {
-        frames = queue.next(frames).await;
-        write(&mut writer, &frames).await?;
+        queue.next(&mut frames).await;
+        let mut slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame)).collect();
+        let mut unwritten = &mut slices[..];
+        while !unwritten.is_empty() {
+            let written = writer.write_vectored(unwritten).await?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            IoSlice::advance_slices(&mut unwritten, written);
+        }
+        writer.flush().await?;
     }
 }
 
@@ -115,7 +137,7 @@ mod tests {
     use tokio_rustls::TlsStream;
 
     use super::*;
-    use crate::secured::tests::pair;
+    use crate::{secured::tests::pair, tunnels::flow::FlowId};
 
     #[tokio::test]
     async fn versions_must_agree() {
@@ -155,7 +177,7 @@ mod tests {
             for frame in &sent {
                 let mut bytes = frames::header(7, frame.len()).to_vec();
                 bytes.extend(frame);
-                from.push(&mut bytes);
+                from.push(FlowId(0), &mut bytes);
             }
             done.notified().await;
         };

@@ -10,6 +10,7 @@ use muster_types::{id::NodeId, lock::RwLockExt};
 use tokio::task::yield_now;
 
 use super::{
+    flow::FlowId,
     frames::{self, FRAME_MAX, Frame, HEADER_BYTES},
     queue::Queue,
     table::Table,
@@ -20,7 +21,7 @@ use super::{
 /// then encrypts the frames while they are in the CPU's cache, and sends them in one write. With the
 /// frame that exceeds the limit, a turn fits into one read of the peer (256 KiB).
 const FRAMES_PER_TURN: usize = 64;
-const BYTES_PER_TURN: usize = 190 << 10;
+pub(super) const BYTES_PER_TURN: usize = 190 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Switch {
@@ -59,13 +60,13 @@ impl Switch {
     /// Sends the frames of a device to the nodes that have their destinations. Returns when the
     /// device is gone.
     pub(super) async fn forward(&self, network: u32, tap: &Tap) -> io::Error {
-        let mut batch = Batch::default();
+        let mut buffer = Vec::new();
         loop {
             let mut ready = match tap.readable().await {
                 Ok(ready) => ready,
                 Err(error) => return error,
             };
-            match self.forward_some(network, tap, &mut batch) {
+            match self.forward_some(network, tap, &mut buffer) {
                 Ok(()) => yield_now().await,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
                 Err(error) => return error,
@@ -73,61 +74,36 @@ impl Switch {
         }
     }
 
-    fn forward_some(&self, network: u32, tap: &Tap, batch: &mut Batch) -> io::Result<()> {
+    fn forward_some(&self, network: u32, tap: &Tap, buffer: &mut Vec<u8>) -> io::Result<()> {
         let routes = self.routes();
         let mut bytes = 0;
-        let mut outcome = Ok(());
         for _ in 0..FRAMES_PER_TURN {
-            match batch.read(network, tap, &routes) {
-                Ok(length) => bytes += length,
-                Err(error) => outcome = Err(error),
-            }
-            if outcome.is_err() || bytes >= BYTES_PER_TURN {
+            buffer.clear();
+            buffer.reserve(HEADER_BYTES + FRAME_MAX);
+            buffer.extend([0; HEADER_BYTES]);
+            bytes += tap.read(buffer)?;
+            routes.enqueue(network, buffer);
+            if bytes >= BYTES_PER_TURN {
                 break;
             }
         }
-        batch.hand_over(&routes);
-        outcome
+        Ok(())
     }
 }
 
-/// Successive frames to the same peer, with their headers.
-#[derive(Debug, Default)]
-struct Batch {
-    frames: Vec<u8>,
-    peer: Option<NodeId>,
-    /// Keeps its memory for the next change of the peer.
-    next: Vec<u8>,
-}
-
-impl Batch {
-    /// Reads one frame and returns its length. Frames without a known destination are dropped.
-    fn read(&mut self, network: u32, tap: &Tap, routes: &Routes) -> io::Result<usize> {
-        let start = self.frames.len();
-        self.frames.reserve(HEADER_BYTES + FRAME_MAX);
-        self.frames.extend([0; HEADER_BYTES]);
-        let read = tap.read(&mut self.frames);
-        let frame = Frame::new(&self.frames[start + HEADER_BYTES..]);
-        let peer = frame.and_then(|frame| routes.table.owner(network, frame.destination()));
-        let (Ok(length), Some(peer)) = (&read, peer) else {
-            self.frames.truncate(start);
-            return read;
+impl Routes {
+    /// Takes a buffer with room for a header and then one frame. Frames without a known destination are dropped.
+    fn enqueue(&self, network: u32, buffer: &mut Vec<u8>) {
+        let Some(frame) = Frame::new(&buffer[HEADER_BYTES..]) else {
+            return;
         };
-        self.frames[start..start + HEADER_BYTES].copy_from_slice(&frames::header(network, *length));
-        if self.peer != Some(peer) {
-            self.next.extend_from_slice(&self.frames[start..]);
-            self.frames.truncate(start);
-            self.hand_over(routes);
-            std::mem::swap(&mut self.frames, &mut self.next);
-            self.peer = Some(peer);
-        }
-        read
-    }
-
-    fn hand_over(&mut self, routes: &Routes) {
-        match self.peer.and_then(|peer| routes.queues.get(&peer)) {
-            Some(queue) => queue.push(&mut self.frames),
-            None => self.frames.clear(),
-        }
+        let peer = self.table.owner(network, frame.destination());
+        let Some(queue) = peer.and_then(|peer| self.queues.get(&peer)) else {
+            return;
+        };
+        let flow = FlowId::of(network, frame);
+        let header = frames::header(network, frame.bytes().len());
+        buffer[..HEADER_BYTES].copy_from_slice(&header);
+        queue.push(flow, buffer);
     }
 }

@@ -6,9 +6,10 @@ use std::{io, num::NonZeroUsize, path::PathBuf, sync::Arc};
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_ca::{Alpn, DialError, NETWORK_PREFACE, PresentedCertificate};
-use muster_network::{LinkAcceptor, LinkConnector, TlsLink};
+use muster_network::{LinkAcceptor, LinkConnector, TlsLink, limit_unsent_bytes};
 use muster_raft::platform::clock::{Clock, WallClock};
 use muster_types::id::NodeId;
+use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
 use crate::{identity::stored_identity::StoredIdentity, storage::data_dir};
@@ -56,12 +57,21 @@ fn threads() -> usize {
     (cpus / 2).clamp(1, THREADS_MAX)
 }
 
+async fn secure(
+    stream: TcpStream,
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
+) -> io::Result<TlsLink> {
+    limit_unsent_bytes(&stream)?;
+    TlsLink::connect(stream, config, name).await
+}
+
 impl LinkConnector for StoredIdentity {
     fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>> {
         let keeper = self.present();
         let address = address.to_owned();
         async move {
-            let link = keeper.dial_network(&address, node, TlsLink::connect).await;
+            let link = keeper.dial_network(&address, node, secure).await;
             let link = link.map_err(io::Error::other)?;
             if Alpn::of(link.protocol()) != Some(Alpn::Network) {
                 return Err(io::Error::other(DialError::NotMuster { address }));
@@ -79,6 +89,7 @@ impl LinkAcceptor for StoredIdentity {
             if stream.read_u8().await? != NETWORK_PREFACE {
                 return Err(io::Error::other("it is not for networks"));
             }
+            limit_unsent_bytes(&stream)?;
             let link = TlsLink::accept(stream, keeper.server_config()).await?;
             if Alpn::of(link.protocol()) != Some(Alpn::Network) {
                 return Err(io::Error::other("it requested another protocol"));
