@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -43,6 +46,9 @@ const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(5);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE_RETRIES: u32 = 3;
 const TCP_UNACKED_MAX: Duration = Duration::from_secs(8);
+/// Maximum number of bytes that a socket for calls holds and has not sent. A ping of HTTP/2 waits behind them, and they
+/// take about a second at 1 Mbit/s.
+const CALLS_UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// The node that a connection must lead to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,6 +196,7 @@ async fn dial(
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let connect = async {
         let stream = open(address).await?;
+        keep_queues_short(&stream, alpn).map_err(|source| unreachable(address, source))?;
         secure(stream, config, name, address, expected, alpn).await
     };
     in_time(address, connect).await
@@ -250,4 +257,32 @@ fn watched(stream: &TcpStream) -> io::Result<()> {
         .with_interval(TCP_KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&keepalive.with_retries(TCP_KEEPALIVE_RETRIES))?;
     socket.set_tcp_user_timeout(Some(TCP_UNACKED_MAX))
+}
+
+/// Sets the socket options that keep Muster's own transfers from delaying other traffic. Both ends call it.
+///
+/// Connections that carry the traffic of containers and clients keep the host's congestion control. BBR nearly stops
+/// for 200 ms every ten seconds of a transfer, which would delay all requests in a tunnel.
+pub fn keep_queues_short(stream: &TcpStream, alpn: Alpn) -> io::Result<()> {
+    match alpn {
+        Alpn::Grpc => {
+            prefer_bbr(stream);
+            SockRef::from(stream).set_tcp_notsent_lowat(CALLS_UNSENT_BYTES_MAX)?;
+        }
+        Alpn::Volume => prefer_bbr(stream),
+        Alpn::Network | Alpn::Relay | Alpn::Access => {}
+    }
+    Ok(())
+}
+
+/// CUBIC, the usual default, sends faster until the buffer of the slowest link overflows. Heartbeats and requests then
+/// wait in that buffer. BBR sends at the rate of the link. Without it, the socket keeps the host's default.
+fn prefer_bbr(stream: &TcpStream) {
+    // The kernel tries to load the module at each attempt.
+    static IS_UNAVAILABLE: AtomicBool = AtomicBool::new(false);
+    if !IS_UNAVAILABLE.load(Ordering::Relaxed)
+        && SockRef::from(stream).set_tcp_congestion(b"bbr").is_err()
+    {
+        IS_UNAVAILABLE.store(true, Ordering::Relaxed);
+    }
 }

@@ -38,7 +38,7 @@ pub use self::{
     authority::{Authority, check_public_key},
     cluster_key::{ClusterKey, SealError},
     credentials::Credentials,
-    dial::{DIAL_MAX, ExpectedPeer, dial_pinned},
+    dial::{DIAL_MAX, ExpectedPeer, dial_pinned, keep_queues_short},
     dial_error::DialError,
     digest::{digest, digests},
     error::CaError,

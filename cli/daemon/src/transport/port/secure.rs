@@ -75,6 +75,7 @@ pub(super) async fn serve(
     };
     let session = secured.get_ref().1;
     let alpn = Alpn::of(session.alpn_protocol()).ok_or(AcceptError::Protocol)?;
+    muster_ca::keep_queues_short(secured.get_ref().0, alpn).map_err(AcceptError::Handshake)?;
     let now = WallClock.now();
     let keeper = &shared.options.keeper;
     let roots = keeper.roots();
