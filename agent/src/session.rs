@@ -10,6 +10,7 @@ mod candidates;
 pub(crate) mod delta;
 pub(crate) mod known_managers;
 mod link;
+mod log_window;
 mod logs;
 mod open;
 mod reach;

@@ -1,6 +1,6 @@
 //! One session with one manager. Everything that can wake it is an [`SessionEvent`]. Handling an event
 //! only takes data in. Outgoing messages wait in a queue until the connection has room, heartbeats
-//! first and log lines last.
+//! first and log lines last. A [`LogWindow`] limits the log lines that are already on their way.
 
 use muster_types::{
     assignment::AGENT_MESSAGE_BYTES_MAX,
@@ -29,6 +29,7 @@ use tonic::Status;
 use super::{
     Sessions,
     delta::Delta,
+    log_window::LogWindow,
     logs::LogReaders,
     open::{OpenSession, SessionError},
 };
@@ -94,6 +95,7 @@ pub(super) struct SessionLink<'a> {
     /// Changes of assignments that the roster has no room for yet.
     deltas: VecDeque<Delta>,
     readers: LogReaders,
+    log_window: LogWindow,
     volume_requests: JoinSet<v1::VolumeResponse>,
     /// As received and sent in this session.
     route_table: Arc<RouteTable>,
@@ -134,6 +136,7 @@ impl<'a> SessionLink<'a> {
             in_flight: BTreeSet::new(),
             deltas: VecDeque::new(),
             readers,
+            log_window: LogWindow::default(),
             volume_requests: JoinSet::new(),
             route_table: Arc::default(),
             route_report: RouteReport::default(),
@@ -148,6 +151,7 @@ impl<'a> SessionLink<'a> {
             let out = link.out.clone();
             let may_report =
                 link.in_flight.len() < REPORTS_IN_FLIGHT_MAX && link.queue.len() < QUEUE_MAX;
+            let may_send_log = link.queue.is_empty() && link.log_window.has_room();
             let event = tokio::select! {
                 received = inbound.message(), if link.may_listen() => SessionEvent::Received(received),
                 room = sessions.deltas.reserve(), if !link.deltas.is_empty() => match room {
@@ -168,7 +172,7 @@ impl<'a> SessionLink<'a> {
                 Ok(()) = observation.changed(), if link.queue.len() < QUEUE_MAX => SessionEvent::Observed,
                 () = sessions.outbox.filled() => SessionEvent::Filled,
                 () = due(reports_due), if may_report => SessionEvent::ReportsDue,
-                Some(chunk) = chunks.recv(), if link.queue.is_empty() => SessionEvent::Log(chunk),
+                Some(chunk) = chunks.recv(), if may_send_log => SessionEvent::Log(chunk),
                 Some(Ok(response)) = link.volume_requests.join_next() => SessionEvent::Volumes(response),
                 room = out.reserve(), if !link.queue.is_empty() => match room {
                     Ok(room) => {
@@ -228,14 +232,31 @@ impl<'a> SessionLink<'a> {
                 self.reports_due = Some(self.reports_due.map_or(soon, |due| due.min(soon)));
             }
             SessionEvent::ReportsDue => self.report(),
-            SessionEvent::Log(chunk) => self.queue.push_back(Message::Log(chunk)),
+            SessionEvent::Log(chunk) => {
+                self.log_window.note_sent(chunk.encoded_len());
+                self.queue.push_back(Message::Log(chunk));
+            }
             SessionEvent::Volumes(response) => {
                 self.queue.push_back(Message::Volumes(limited(response)))
             }
             SessionEvent::Stopping => return Err("the agent is stopping".into()),
             SessionEvent::MaySend | SessionEvent::TakenIn => {}
         }
+        self.probe_logs();
         Ok(())
+    }
+
+    /// Sends a message without reports behind the log lines. Managers of all versions acknowledge it without a commit.
+    fn probe_logs(&mut self) {
+        if !self.log_window.needs_probe() {
+            return;
+        }
+        self.reports += 1;
+        self.log_window.note_probe(self.reports, Instant::now());
+        self.queue.push_back(Message::Reports(Reports {
+            sequence: self.reports,
+            reports: Vec::new(),
+        }));
     }
 
     /// Gives the roster the deltas that it has room for. The next session sends the others again.
@@ -260,6 +281,7 @@ impl<'a> SessionLink<'a> {
         closed_ports: Option<ClosedPorts>,
     ) {
         self.heartbeats += 1;
+        self.log_window.note_heartbeat(self.heartbeats);
         self.beats_sent
             .insert(self.heartbeats, self.sessions.isolation.now());
         let mut beat = Heartbeat {
@@ -331,6 +353,7 @@ impl<'a> SessionLink<'a> {
             }
             Some(manager_message::Message::HeartbeatAck(ack)) => {
                 self.acked_at = Instant::now();
+                self.log_window.ack_heartbeat(ack.sequence);
                 self.sessions.set_grace(ack.grace_ms);
                 self.ack_timeout = ack_timeout(self.lease + self.sessions.grace());
                 if ack.may_shut_down {
@@ -344,6 +367,12 @@ impl<'a> SessionLink<'a> {
                     self.sessions.isolation.renew(*sent_at, self.lease);
                     self.sessions.fence.acknowledge(*sent_at, &ack);
                 }
+            }
+            // It does not count as a sign of life, because a leader without a majority sends it too.
+            Some(manager_message::Message::ReportsAck(ack))
+                if self.log_window.is_probe(ack.sequence) =>
+            {
+                self.log_window.ack_probe(Instant::now());
             }
             Some(manager_message::Message::ReportsAck(ack)) => {
                 self.acked_at = Instant::now();
