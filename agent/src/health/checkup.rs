@@ -221,7 +221,7 @@ impl HealthMonitor {
             }
             ProbeResult::Fail(output) => (Some(ProbeReading::Fail), output),
             ProbeResult::Unknown(why) => {
-                self.next = Some(now + self.judge.delay());
+                self.next = Some(now + self.judge.delay(now - self.started));
                 return Some(HealthFinding::NotRun(why));
             }
         };
@@ -233,7 +233,7 @@ impl HealthMonitor {
             // The results of the other probes are older or will bring no news.
             self.running.clear();
         }
-        self.next = Some(now + self.judge.delay());
+        self.next = Some(now + self.judge.delay(now - self.started));
         self.publish(verdict?, Some(&output));
         Some(match verdict? {
             HealthState::Starting => {

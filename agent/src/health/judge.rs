@@ -10,10 +10,16 @@ use std::time::Duration;
 
 use muster_types::health::HealthCheck;
 
-/// Interval between probes of a task that has not passed yet, if its own interval is longer. Readiness
-/// is noticed after half of this interval on average. An exec costs the engine some tens of
+/// Limits of the delay between probes of a task that has not passed yet. An exec costs the engine some tens of
 /// milliseconds.
-const PROBE_INTERVAL_UNTIL_READY: Duration = Duration::from_millis(500);
+const EARLY_DELAY_MIN: Duration = Duration::from_millis(50);
+const EARLY_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// Returns the delay between two probes of a container of this age that has not passed yet. The delay grows with the
+/// age, so a quick start is noticed at once, and a slow one costs few probes.
+pub(super) fn early_delay(interval: Duration, age: Duration) -> Duration {
+    interval.min((age / 4).clamp(EARLY_DELAY_MIN, EARLY_DELAY_MAX))
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HealthState {
@@ -95,12 +101,12 @@ impl HealthEvaluator {
         self.passed
     }
 
-    /// Returns the delay from the end of one probe to the start of the next.
-    pub(crate) fn delay(&self) -> Duration {
+    /// Returns the delay from the end of one probe to the start of the next, for a container of this age.
+    pub(crate) fn delay(&self, age: Duration) -> Duration {
         if self.passed {
             self.interval
         } else {
-            self.interval.min(PROBE_INTERVAL_UNTIL_READY)
+            early_delay(self.interval, age)
         }
     }
 }
@@ -121,8 +127,8 @@ mod tests {
         }
     }
 
-    /// Takes readings as `p` and `f`, one after each delay, and returns the verdicts as one
-    /// character each.
+    /// Takes readings as `p` and `f`, one after each delay of an old container, and returns the
+    /// verdicts as one character each.
     fn verdicts(mut judge: HealthEvaluator, readings: &str) -> String {
         let mut age = Duration::ZERO;
         let mut shown = String::new();
@@ -136,7 +142,7 @@ mod tests {
                 age,
                 age,
             );
-            age += judge.delay();
+            age += judge.delay(Duration::MAX);
             shown.push(match verdict {
                 HealthState::Starting => 's',
                 HealthState::Healthy => 'h',

@@ -411,6 +411,19 @@ async fn running_means_ready_and_is_noticed_soon() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_task_that_is_ready_early_is_found_early() {
+    let env = ["MUSTER_SIM_HEALTH=pass@120"];
+    let mut bench = TaskHarness::new(assignment(&env, with_check(1)));
+    let running = bench.until_state(Running).await;
+    assert!(
+        (120..300).contains(&running.at.millis()),
+        "{}",
+        running.at.millis()
+    );
+    bench.finished().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_task_that_never_passes_fails_with_what_its_check_said() {
     let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_HEALTH=fail"], with_check(2)));
     let failed = bench.until_state(Failed).await;
