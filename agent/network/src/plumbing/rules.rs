@@ -258,8 +258,14 @@ impl Rules {
         debug_assert!(self.has_chains_of(old));
         let table = &self.table;
         let mut text = String::new();
-        for (name, kind, _) in SETS {
-            if self.sets.get(name) != old.sets.get(name) {
+        let has_changed = self != old;
+        for (name, kind, holds) in SETS {
+            let elements = self.sets.get(name);
+            // The next hold of a service can begin before the last one has ended. It needs a new timeout.
+            let is_renewed = has_changed
+                && holds == EXPIRING_ADDRESSES
+                && elements.is_some_and(|elements| !elements.is_empty());
+            if is_renewed || elements != old.sets.get(name) {
                 line(&mut text, format_args!("flush {kind} ip {table} {name}"));
                 self.fill(&mut text, name);
             }
@@ -636,6 +642,9 @@ mod tests {
         assert!(ready.has_chains_of(&waiting));
         assert!(ready.sets["held"].is_empty());
         assert!(ready.sets["awaited"].contains("10.1.254.1"));
+        let renewal = "add element ip muster-00000001 awaited { 10.1.254.1 }";
+        assert!(waiting.change_from(&ready).contains(renewal));
+        assert_eq!(waiting.change_from(&waiting), "");
     }
 
     #[test]
