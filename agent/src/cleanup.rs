@@ -37,6 +37,8 @@ const RETENTION: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 const SHORT_RETENTION: Duration = Duration::from_secs(60 * 60);
 /// Timeout of the request to the leader.
 const FETCH_MAX: Duration = Duration::from_secs(10);
+/// Time after which a prefetch is given up. The task then continues it, and reports what holds it up.
+const PREFETCH_MAX: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CleanupError {
@@ -63,6 +65,8 @@ struct Inner {
     images: Mutex<CleanupState>,
     /// Held during a pass.
     passing: Mutex<()>,
+    /// Held during a prefetch, so the engine's other pulls stay free for tasks.
+    prefetching: Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -90,6 +94,7 @@ impl ImageCleanup {
             files,
             images: Mutex::new(CleanupState { ledger, fresh }),
             passing: Mutex::default(),
+            prefetching: Mutex::default(),
             provisions: Arc::default(),
         }))
     }
@@ -131,6 +136,24 @@ impl ImageCleanup {
             images.fresh.insert(id);
         }
         Ok(())
+    }
+
+    /// Fetches the images of tasks that this node will probably get. A failure is left to the task, which tries again.
+    pub(crate) async fn prefetch(&self, tasks: Vec<v1::Assignment>) {
+        let fetches = async {
+            let _prefetching = self.0.prefetching.lock().await;
+            for task in tasks {
+                let Ok(task) = Assignment::try_from(task) else {
+                    continue;
+                };
+                if let Err(error) = self.fetch(&task, &|_| {}).await {
+                    debug!(service = %task.service_name, %error, "cannot prefetch an image");
+                }
+            }
+        };
+        if timeout(PREFETCH_MAX, fetches).await.is_err() {
+            debug!("a prefetch of images has timed out");
+        }
     }
 
     /// Makes the periodic passes until `shutdown`.

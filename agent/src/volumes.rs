@@ -427,6 +427,10 @@ impl Volumes {
                 kept = self.keep_image_volumes(&request.task_ids).await;
                 Ok(Vec::new())
             }
+            Some(Request::Prefetch(prefetch)) => {
+                jobs.images().prefetch(prefetch.tasks).await;
+                Ok(Vec::new())
+            }
             Some(Request::FindProject(query)) => {
                 self.find_project(query).await.map(|compose_project| {
                     project = Some(compose_project);

@@ -91,6 +91,10 @@ impl VolumeJobs {
         }
     }
 
+    pub(super) fn images(&self) -> &ImageCleanup {
+        &self.host.images
+    }
+
     /// Starts or updates these jobs, cancels all others, and removes what the abandoned jobs have written. Returns the
     /// statuses of the jobs.
     pub(crate) fn follow(&self, Jobs { jobs, abandoned }: Jobs) -> Vec<v1::VolumeJobStatus> {

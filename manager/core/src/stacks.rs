@@ -20,6 +20,8 @@ mod limits;
 mod order;
 mod peers;
 mod plan;
+mod precedence;
+pub mod prefetch;
 pub mod release;
 mod schedule;
 pub mod trial;

@@ -201,6 +201,12 @@ impl NodeVolumes {
         response.error.map_or(Ok(response.volumes), Err)
     }
 
+    /// Sends a request whose response does not matter. Returns false if the session has no room for it.
+    pub(crate) fn notify(&self, request: Request) -> bool {
+        let (caller, _response) = oneshot::channel();
+        self.requests.try_send((request, caller)).is_ok()
+    }
+
     /// Fails only if the session closes.
     pub(crate) async fn exchange(
         &self,

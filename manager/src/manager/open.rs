@@ -217,6 +217,7 @@ pub(super) async fn start(
     let deployer = leader::stacks::Deployer {
         replica: replica.clone(),
         leases: leases.clone(),
+        sessions: sessions.clone(),
         platform: platform.clone(),
         wake: Arc::default(),
     };

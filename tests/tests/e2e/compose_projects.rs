@@ -9,6 +9,7 @@ mod home;
 mod includes;
 mod keys;
 mod peers;
+mod prefetch;
 mod recipes;
 mod select;
 mod text;

@@ -252,6 +252,43 @@ fn a_release_is_planned_deployed_and_rolled_back_as_a_whole() {
     );
 }
 
+/// The monitor window of `api` outlasts the test.
+const OVERLAPPING: &str = r#"
+services:
+  api:
+    image: "app:${V}"
+    healthcheck: {test: [CMD, "true"]}
+    deploy: {update_config: {monitor: 4m}, rollback_config: {monitor: 100ms}}
+  web:
+    image: "app:${V}"
+    healthcheck: {test: [CMD, "true"]}
+    depends_on: [api]
+    deploy: {update_config: {monitor: 100ms}, rollback_config: {monitor: 100ms}}
+"#;
+
+#[muster_lab::test(gate)]
+fn a_dependant_is_updated_during_the_monitor_window_of_its_dependency() {
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
+    let file = ComposeFile::new(OVERLAPPING);
+    file.deployed(&daemon, 1, &[]);
+    file.deployed(&daemon, 2, &["--detach"]);
+    wait::until("the new task of web", || {
+        let format = "{{.Image}} {{.CurrentState}}";
+        let tasks = daemon.ok(&["service", "ps", "--format", format, "shop_web"]);
+        if tasks.contains("app:2 Running") {
+            Ok(())
+        } else {
+            Err(tasks)
+        }
+    });
+    assert_eq!(history(&daemon), "1 deploy: deployed\n2 deploy: deploying");
+    let printed = daemon.run(&["stack", "rollback", "shop"]);
+    assert!(printed.status.success(), "{printed:#?}");
+    for service in ["shop_api", "shop_web"] {
+        assert_eq!(image(&daemon, service), "app:1");
+    }
+}
+
 #[muster_lab::test(full)]
 fn a_deployment_survives_its_client_and_its_leader_at_each_step() {
     let mut cluster = with_worker(binary());

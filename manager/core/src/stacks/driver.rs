@@ -15,12 +15,11 @@ use muster_types::{
         DeploymentStage, DeploymentStep, FailureReason, OnFailure, Stack, StepAction, StepFailure,
         StepState,
     },
-    task_state::TaskState,
     version::Version,
 };
 
 use super::{
-    peers, plan,
+    peers, plan, precedence,
     schedule::Comparison,
     verdict::{StepMonitor, StepView},
 };
@@ -150,11 +149,12 @@ impl DeploymentDriver {
         let open = steps.iter().filter(|step| !step.state.is_finished());
         let stage = open.map(|step| step.action.stage()).min();
         let held_back = held_back(stack);
+        let waiting = precedence::waiting_steps(view);
         for (position, step) in (0..).zip(steps) {
             if Some(step.action.stage()) != stage {
                 continue;
             }
-            if step.state == StepState::Pending && awaits_earlier_step(view.state, stack, step) {
+            if waiting.contains(&position) {
                 continue;
             }
             let monitor = self.monitors.entry((deployment, position));
@@ -197,67 +197,20 @@ fn held_back(stack: &Stack) -> BTreeSet<u32> {
         return held_back;
     };
     let holds_all = !outlasts_failures(stack) || failed.action.stage() != DeploymentStage::Services;
-    let mut unmet = BTreeSet::new();
+    let mut unmet: BTreeSet<u32> = BTreeSet::new();
     for (position, step) in (0..).zip(&stack.deployment.steps) {
+        // A step that began before its dependency failed still holds back its own dependants.
+        let follows_failure = step.after.iter().any(|earlier| unmet.contains(earlier));
         let is_held = step.state == StepState::Pending
-            && (holds_all
-                || step.action.stage() != DeploymentStage::Services
-                || step.after.iter().any(|earlier| unmet.contains(earlier)));
+            && (holds_all || step.action.stage() != DeploymentStage::Services || follows_failure);
         if is_held {
             held_back.insert(position);
         }
-        if is_held || step.state.failure().is_some() {
+        if is_held || follows_failure || step.state.failure().is_some() {
             unmet.insert(position);
         }
     }
     held_back
-}
-
-/// Returns whether the step has to wait for one of the steps that it is ordered after.
-fn awaits_earlier_step(state: &State, stack: &Stack, step: &DeploymentStep) -> bool {
-    step.after
-        .iter()
-        .filter_map(|position| stack.deployment.steps.get(usize::try_from(*position).ok()?))
-        .any(|earlier| !earlier.state.is_finished() && !may_overtake(state, stack, step, earlier))
-}
-
-/// Returns whether `next` may start although the step `earlier` has not finished.
-///
-/// It may if it only needs the earlier service to be started, and that service runs without being ready. The service
-/// may need `next` to become ready. A new service of a project that restarts counts as started for other new services.
-/// No task of an older version may remain, because it may still have something that `next` takes over.
-fn may_overtake(
-    state: &State,
-    stack: &Stack,
-    next: &DeploymentStep,
-    earlier: &DeploymentStep,
-) -> bool {
-    let Some(release) = stack.target() else {
-        return false;
-    };
-    let wanted = release.services.get(&next.name);
-    let StepState::Running { service, .. } = earlier.state else {
-        return false;
-    };
-    let Some(service) = state.service(service) else {
-        return false;
-    };
-    let tasks = || {
-        state
-            .tasks_of_service(service.id)
-            .filter(|task| task.holds_resources())
-    };
-    let is_unready = || {
-        tasks().any(|task| task.status.state == TaskState::Starting && task.status.error.is_some())
-    };
-    let is_restarting = || {
-        peers::is_new(stack, &next.name)
-            && tasks().any(|task| task.restarts.failures > 0)
-            && peers::may_wait_for_peers(state, stack, release, service)
-    };
-    wanted.is_some_and(|wanted| wanted.only_started.contains(&earlier.name))
-        && (is_unready() || is_restarting())
-        && tasks().all(|task| task.template_version == service.template_version)
 }
 
 /// Returns the first step whose failure fails the deployment. A failure to prune secrets, configs or networks does not.

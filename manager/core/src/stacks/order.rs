@@ -125,6 +125,18 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
     claims
 }
 
+/// Returns whether the service's previous spec has a claim that its present one lacks, or holds in another way.
+pub(super) fn gives_up_claims(state: &State, service: &Service) -> bool {
+    let Some(previous) = service.previous.as_deref() else {
+        return false;
+    };
+    let before = claims(state, &previous.spec, &previous.spec.endpoint.ports);
+    let now = claims(state, &service.spec, &service.spec.endpoint.ports);
+    before
+        .iter()
+        .any(|(claim, sharing)| now.get(claim) != Some(sharing))
+}
+
 /// For each service, those that come before it.
 type Edges<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 

@@ -5,6 +5,7 @@ mod clients;
 mod data;
 mod harness;
 mod homes;
+mod overlap;
 mod paths;
 mod peers;
 mod rollbacks;

@@ -103,7 +103,7 @@ fn a_failure_in_the_first_deployment_holds_back_only_its_dependants() {
     images.entry("slow".to_owned()).or_default().start = Some(Duration::from_secs(30));
     let file = StackFile::new(&[
         "tool lenient=1 image=broken restart=none",
-        "report lenient=1 after=tool",
+        "report lenient=1 started=tool",
         "mail lenient=1 after=report",
         "db lenient=1 image=slow",
         "app lenient=1 after=db",
