@@ -98,6 +98,7 @@ mod shop;
 mod short_outages;
 mod shutdown;
 mod sites;
+mod slow_links;
 mod snapshots_and_clones;
 mod stacks;
 mod standby;
