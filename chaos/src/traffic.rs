@@ -10,11 +10,14 @@ use std::{
 };
 
 use muster_lab::namespace::NetworkNamespace;
+use socket2::SockRef;
 
 pub const PORT: u16 = 9000;
 const CONNECTIONS: usize = 1_000;
 const ROUND_TRIPS: usize = 3_000;
 const BLOCK: usize = 256 * 1024;
+/// Delay between two round trips beside a transfer.
+const ROUND_TRIP_DELAY: Duration = Duration::from_millis(20);
 /// First bytes of connections: the server counts what comes, or returns each byte.
 const COUNT: u8 = b'c';
 const ECHO: u8 = b'e';
@@ -54,10 +57,41 @@ pub fn serve(namespace: &NetworkNamespace) -> io::Result<Server> {
 pub fn measure(from: &NetworkNamespace, to: SocketAddr, span: Duration) -> io::Result<TurnMedians> {
     from.within(|| {
         Ok(TurnMedians {
-            gbits: throughput(to, span)?,
+            gbits: throughput(open(to, COUNT)?, span)?,
             round_trip: round_trip(to)?,
             connection: connection(to)?,
         })
+    })
+}
+
+/// A transfer, and the round trips of another connection during it.
+#[derive(Debug)]
+pub struct LoadedTurn {
+    pub gbits: f64,
+    /// The median in milliseconds.
+    pub round_trip: f64,
+}
+
+/// The transfer uses CUBIC, the default of most hosts, which fills every buffer on its way.
+pub fn measure_beside_transfer(
+    from: &NetworkNamespace,
+    to: SocketAddr,
+    span: Duration,
+) -> io::Result<LoadedTurn> {
+    let mut echo = from.within(|| open(to, ECHO))?;
+    let bulk = from.within(|| open(to, COUNT))?;
+    SockRef::from(&bulk).set_tcp_congestion(b"cubic")?;
+    let transfer = thread::spawn(move || throughput(bulk, span));
+    let mut took = Vec::new();
+    while !transfer.is_finished() {
+        thread::sleep(ROUND_TRIP_DELAY);
+        let began = Instant::now();
+        there_and_back(&mut echo)?;
+        took.push(began.elapsed().as_secs_f64() * 1e3);
+    }
+    Ok(LoadedTurn {
+        gbits: transfer.join().expect("it does not panic")?,
+        round_trip: crate::chart::median(took.into_iter()),
     })
 }
 
@@ -90,8 +124,7 @@ fn open(to: SocketAddr, kind: u8) -> io::Result<TcpStream> {
 }
 
 /// Returns Gbit/s of what the server has received.
-fn throughput(to: SocketAddr, span: Duration) -> io::Result<f64> {
-    let mut stream = open(to, COUNT)?;
+fn throughput(mut stream: TcpStream, span: Duration) -> io::Result<f64> {
     let block = vec![0; BLOCK];
     let began = Instant::now();
     while began.elapsed() < span {

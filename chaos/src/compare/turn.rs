@@ -17,6 +17,9 @@ use crate::lab::{self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registr
 use crate::traffic;
 
 const SERVICES: u32 = 500;
+const MONITOR_NANOS: u64 = 5_000_000_000;
+/// The shortest monitor window. In Docker's API, zero selects the default.
+const NO_MONITOR_NANOS: u64 = 1_000_000;
 /// By default, a new leader of Nomad waits 300 s for heartbeats, which exceeds the limit of one wait.
 const NOMAD_FAILOVER_MAX: Duration = Duration::from_secs(400);
 
@@ -101,7 +104,7 @@ impl Turn<'_> {
         json!({"Name": name, "Mode": {"Replicated": {"Replicas": replicas}},
             "TaskTemplate": {"ContainerSpec": {"Image": self.images[version - 1], "Command": ["tiny", name]},
                 "RestartPolicy": {"Condition": "any", "Delay": 0}},
-            "UpdateConfig": {"Parallelism": 5, "Monitor": 5_000_000_000_u64, "Order": "start-first"}})
+            "UpdateConfig": {"Parallelism": 5, "Monitor": MONITOR_NANOS, "Order": "start-first"}})
     }
 
     fn tasks(&self) -> Vec<Process> {
@@ -214,27 +217,37 @@ impl Turn<'_> {
         self.remove("many")?;
 
         self.create("app", 20, 1)?;
-        let began = self.update()?;
+        let began = self.update(2, MONITOR_NANOS)?;
         self.wait("app@2", 20)?;
         self.note_time("update 20 replicas, until all are replaced", began);
         self.wait_for_update()?;
         self.note_time("update 20 replicas, until it is complete", began);
+
+        // Only tuned Nomad has no window.
+        if self.contender != Contender::Nomad {
+            let began = self.update(1, NO_MONITOR_NANOS)?;
+            self.wait("app@1", 20)?;
+            self.wait_for_update()?;
+            self.note_time("update 20 replicas without a monitor window", began);
+        }
         Ok(())
     }
 
-    /// Returns the time of the request that was accepted.
-    fn update(&self) -> Result<Instant> {
+    /// Returns the time of the request that was accepted. Nomad's window is part of its settings.
+    fn update(&self, image_version: usize, monitor_nanos: u64) -> Result<Instant> {
         if let Some(nomad) = &self.nomad {
             let began = Instant::now();
-            return nomad.submit(0, "app", 20, 2).map(|()| began);
+            return nomad.submit(0, "app", 20, image_version).map(|()| began);
         }
+        let mut spec = self.spec("app", 20, image_version);
+        spec["UpdateConfig"]["Monitor"] = json!(monitor_nanos);
         let api = self.api(0)?;
         until(100, || {
             let version = &api.api("services/app", None)?["Version"]["Index"];
             let began = Instant::now();
             api.api(
                 &format!("services/app/update?version={version}"),
-                Some(&self.spec("app", 20, 2)),
+                Some(&spec),
             )
             .map(|_| began)
         })

@@ -1,8 +1,11 @@
 //! The embedded container engine, side by side with Docker Engine.
 //!
-//! It measures one container at a time, many, and the pull of an image. No scheduler takes part.
+//! It measures one container at a time and many, both without a scheduler. It then measures the pull of an image,
+//! short commands, and a cold start.
 
 mod alone;
+mod cold_start;
+mod commands;
 mod pull;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -21,7 +24,10 @@ pub(crate) struct EngineOptions {
 
 pub(crate) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     alone::run(binary, size)?;
-    pull::run(binary, size)
+    pull::run(binary, size)?;
+    muster_lab::hosts::isolate()?;
+    commands::run(binary)?;
+    cold_start::run(binary, size)
 }
 
 /// Prints how many times longer the second kind of run takes than the first.

@@ -9,8 +9,9 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_chaos::traffic::{self, TurnMedians};
+use muster_chaos::traffic::{self, LoadedTurn, TurnMedians};
 use muster_lab::{
+    command,
     docker::DockerEngine,
     hosts::{self, Hosts},
     namespace::NetworkNamespace,
@@ -29,6 +30,10 @@ const PUBLISHED: u16 = 8080;
 const PLAIN: &str = "plain";
 const ENCRYPTED: &str = "encrypted";
 const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// Limits what the first host sends.
+const SLOW_LINK: &str = "qdisc add dev eth0 root tbf rate 100mbit burst 256k latency 10ms";
+const FAST_LINK: &str = "qdisc del dev eth0 root";
+const SLOW_LINK_SPAN: Duration = Duration::from_secs(5);
 const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -39,7 +44,10 @@ pub(crate) struct NetworksOptions {
     /// Number of turns of each way
     #[arg(long, default_value_t = 30, value_parser = bounded(1, 200))]
     rounds: u64,
-    /// Number of further services in the network for the second part; 0 leaves that part out
+    /// Number of turns of the round trip beside a transfer at 100 Mbit/s; 0 leaves that part out
+    #[arg(long, default_value_t = 5, value_parser = bounded(0, 200))]
+    slow_link_rounds: u64,
+    /// Number of further services in the network for the last part; 0 leaves that part out
     #[arg(long, default_value_t = 1_000, value_parser = bounded(0, 3_000))]
     services: u64,
     /// Measure only ways whose name contains this text; can be given several times
@@ -179,6 +187,12 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
             ),
         ],
     )?;
+    if size.slow_link_rounds > 0 {
+        let ways = [(PLAIN, plain.task), (ENCRYPTED, encrypted.task)];
+        command::output(hosts.command(0, "tc").args(SLOW_LINK.split(' ')))?;
+        beside_transfer(&client, ways, size.slow_link_rounds)?;
+        command::output(hosts.command(0, "tc").args(FAST_LINK.split(' ')))?;
+    }
     if size.services == 0 {
         return Ok(());
     }
@@ -191,6 +205,33 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
             inside("its virtual address", plain.virtual_address),
         ],
     )
+}
+
+/// Measures the round trip beside a transfer in both networks, in turns.
+fn beside_transfer(
+    client: &NetworkNamespace,
+    ways: [(&str, IpAddr); 2],
+    rounds: u64,
+) -> anyhow::Result<()> {
+    let mut measured: [Vec<LoadedTurn>; 2] = Default::default();
+    for _ in 0..rounds {
+        for ((_, address), turns) in ways.iter().zip(&mut measured) {
+            let to = SocketAddr::new(*address, traffic::PORT);
+            turns.push(traffic::measure_beside_transfer(
+                client,
+                to,
+                SLOW_LINK_SPAN,
+            )?);
+        }
+    }
+    println!("at 100 Mbit/s: a round trip beside a transfer with CUBIC, and that transfer");
+    for ((name, _), turns) in ways.iter().zip(&measured) {
+        let round_trips: Vec<f64> = turns.iter().map(|turn| turn.round_trip).collect();
+        let rates: Vec<f64> = turns.iter().map(|turn| turn.gbits * 1e3).collect();
+        println!("  {name:<10} {}", spread(&round_trips, "ms"));
+        println!("  {name:<10} {}", spread(&rates, "Mbit/s"));
+    }
+    Ok(())
 }
 
 fn only_container(engine: &DockerEngine) -> anyhow::Result<NetworkNamespace> {
