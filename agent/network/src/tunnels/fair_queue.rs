@@ -1,9 +1,9 @@
 //! The order in which waiting frames leave, and which of them are dropped.
 //!
 //! A tunnel hides the losses of the link from the connections inside it. With one queue, a transfer would grow its
-//! window until that queue is full, and all other traffic would wait behind it. So each flow has a queue, the flows take
-//! turns, and a flow that had nothing waiting goes first (RFC 8290). A flow whose frames keep waiting loses one now and
-//! then, which slows its sender (CoDel, RFC 8289).
+//! window until that queue is full, and all other traffic would wait behind it. So each flow has a queue, the flows
+//! take turns, and a flow that had nothing waiting goes first (RFC 8290). A flow whose frames keep waiting loses one
+//! now and then, which slows its sender (CoDel, RFC 8289).
 //!
 //! Invariants: the frames of a flow stay in order, and the size of all frames is limited. The caller passes the time.
 
