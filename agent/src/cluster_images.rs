@@ -10,6 +10,7 @@ mod backups;
 mod blobs;
 mod engine_copies;
 mod load;
+mod loaded_layers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

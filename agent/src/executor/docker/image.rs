@@ -200,7 +200,11 @@ pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option
         None => vec![reference.tagged()],
     };
     for name in names {
-        if let Some(inspected) = inspect(client, &name).await? {
+        // Containerd's image store also lists an image of which it lacks a layer, and shows no configuration for it.
+        // The load of an archive that leaves out layers can end like that.
+        if let Some(inspected) = inspect(client, &name).await?
+            && !(name.starts_with(&engine_tag("")) && inspected.os.as_deref() == Some(""))
+        {
             return Ok(Some(LocalImage { name, inspected }));
         }
     }
