@@ -38,6 +38,8 @@ pub struct BuildCommand {
     pub secrets: Vec<(String, ContentSource)>,
     /// Empty for those of the nodes.
     pub platforms: Vec<String>,
+    /// The full tags of the images that the build may use. Earlier builds of those must have finished.
+    pub after: BTreeSet<String>,
 }
 
 impl Build {
@@ -151,15 +153,30 @@ impl Build {
         named.map_or(vec!["Dockerfile", "Containerfile"], |file| vec![file])
     }
 
-    /// Returns the images in the `FROM` lines of the Dockerfile, or `None` if it cannot be read.
-    fn bases(&self, dir: &Path, inputs: &dyn ProjectInputs) -> Option<BTreeSet<String>> {
+    /// Returns the content of the Dockerfile, or `None` if it cannot be read.
+    fn dockerfile(&self, dir: &Path, inputs: &dyn ProjectInputs) -> Option<String> {
         let read = |file: &str| {
             let bytes = inputs.read(&self.context(dir).join(file), DOCKERFILE_BYTES_MAX);
             parse::decode(&bytes.ok()?).ok()
         };
         let inline = self.node.text_of("dockerfile_inline").map(str::to_owned);
-        let text = inline.or_else(|| self.dockerfile_names().into_iter().find_map(read))?;
-        Some(bases(&text, self.node.get("args")))
+        inline.or_else(|| self.dockerfile_names().into_iter().find_map(read))
+    }
+
+    /// Returns the images in the `FROM` lines of the Dockerfile, or `None` if it cannot be read.
+    fn bases(&self, dir: &Path, inputs: &dyn ProjectInputs) -> Option<BTreeSet<String>> {
+        Some(bases(&self.dockerfile(dir, inputs)?, self.node.get("args")))
+    }
+
+    /// Returns whether the build may use images that [`Self::bases`] does not name.
+    fn may_use_other_images(&self, dir: &Path, inputs: &dyn ProjectInputs) -> bool {
+        let Some(text) = self.dockerfile(dir, inputs) else {
+            return true;
+        };
+        let bases = bases(&text, self.node.get("args"));
+        self.node.get("additional_contexts").is_some()
+            || bases.iter().any(|base| base.contains('$'))
+            || reads_from_image(&text)
     }
 
     /// Returns the keys of the services whose images are additional contexts.
@@ -321,6 +338,22 @@ fn bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
         }
     }
     base_images
+}
+
+/// Returns whether `COPY --from` or `RUN --mount` names something other than a stage of the Dockerfile.
+fn reads_from_image(dockerfile: &str) -> bool {
+    let text = dockerfile.to_ascii_lowercase();
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let mut stages = BTreeSet::new();
+    for pair in words.windows(2) {
+        if pair[0] == "as" {
+            stages.insert(pair[1]);
+        }
+    }
+    text.split("from=").skip(1).any(|rest| {
+        let source = rest.split([' ', '\t', '\r', '\n', ',']).next();
+        source.is_some_and(|source| !stages.contains(source) && source.parse::<u32>().is_err())
+    })
 }
 
 /// The positions in the files do not count.

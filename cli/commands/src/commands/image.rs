@@ -8,6 +8,7 @@
 //! the user's machine.
 
 pub(crate) mod builder;
+pub(crate) mod endpoint;
 mod export_cache;
 pub mod load;
 pub mod ls;

@@ -19,6 +19,8 @@ struct PendingBuild<'a> {
     command: BuildCommand,
     /// Full tags.
     bases: BTreeSet<String>,
+    /// If it may, the build waits for all that come before it.
+    may_use_other_images: bool,
 }
 
 fn image(service: &StackService) -> &str {
@@ -96,6 +98,7 @@ pub fn ordered(
             service,
             command,
             bases,
+            may_use_other_images: build.may_use_other_images(dir, inputs),
         });
     }
     let mut builds = Builds::new();
@@ -122,7 +125,12 @@ pub fn ordered(
             );
             break;
         };
-        let next = pending.remove(at);
+        let mut next = pending.remove(at);
+        next.command.after = next.bases;
+        if next.may_use_other_images {
+            let earlier = builds.iter().map(|(name, _)| full_tag(name));
+            next.command.after.extend(earlier);
+        }
         unbuilt.remove(&full_tag(image(next.service)));
         builds.push((image(next.service).to_owned(), next.command));
     }

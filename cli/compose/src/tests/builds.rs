@@ -45,6 +45,27 @@ fn a_base_is_built_first() {
 }
 
 #[test]
+fn a_build_waits_for_another_only_if_it_may_use_its_image() {
+    let text = "services: {api: {build: api}, web: {build: web, depends_on: [api]}}";
+    for (dockerfile, waits) in [
+        ("FROM debian:13", false),
+        (
+            "FROM a:1 AS One\nFROM b:1\nCOPY --from=one /a /\nCOPY --from=0 /b /",
+            false,
+        ),
+        ("FROM shop_api", true),
+        ("FROM $BASE", true),
+        ("FROM a:1\nCOPY --from=shop_api /a /", true),
+        ("FROM a:1\nRUN --mount=from=shop_api,target=/a true", true),
+    ] {
+        let inputs = FakeInputs::of(text).file("web/Dockerfile", dockerfile);
+        let (builds, _) = builds(&inputs);
+        let api = muster_types::pin::full_tag("shop_api");
+        assert_eq!(builds[1].1.after.contains(&api), waits, "{dockerfile}");
+    }
+}
+
+#[test]
 fn a_build_gets_the_variables_of_the_project_and_its_secrets_stay_here() {
     let text = "
 services:

@@ -39,7 +39,7 @@ pub struct ArchivedFile {
 }
 
 /// One image, collected from one or more archives.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LocalImage {
     /// One variant for each platform.
     pub variants: Vec<ImageVariant>,
@@ -67,6 +67,15 @@ struct ListedImage {
 }
 
 impl ArchivedFile {
+    /// Returns a file that is in no archive.
+    pub fn whole(file: File) -> io::Result<Self> {
+        Ok(Self {
+            size: file.metadata()?.len(),
+            archive: Arc::new(file),
+            position: 0,
+        })
+    }
+
     pub fn open(&self) -> io::Result<impl Read + use<>> {
         let mut file = Arc::clone(&self.archive);
         file.seek(SeekFrom::Start(self.position))?;
@@ -237,6 +246,32 @@ impl LocalImage {
         Ok(())
     }
 
+    /// Adds the platforms of another image.
+    pub fn merge(&mut self, other: Self) -> Result<(), ArchiveError> {
+        for variant in other.variants {
+            self.insert_variant(variant)?;
+        }
+        self.blobs.extend(other.blobs);
+        self.ids.extend(other.ids);
+        self.is_in_registry |= other.is_in_registry;
+        Ok(())
+    }
+
+    fn insert_variant(&mut self, variant: ImageVariant) -> Result<(), ArchiveError> {
+        if self.variants.contains(&variant) {
+            return Ok(());
+        }
+        if self
+            .variants
+            .iter()
+            .any(|existing| existing.platform == variant.platform)
+        {
+            return Err(invalid("there are several images for one platform"));
+        }
+        self.variants.push(variant);
+        Ok(())
+    }
+
     /// Adds the image for one platform. An archive may list the same image several times, which is no error.
     fn add_variant(
         &mut self,
@@ -265,13 +300,6 @@ impl LocalImage {
         if variant.layers.len() != image.layers.len() {
             return Err(invalid("its layers differ from those of its configuration"));
         }
-        if self
-            .variants
-            .iter()
-            .any(|existing| existing.platform == variant.platform)
-        {
-            return Err(invalid("there are several images for one platform"));
-        }
         let layers = variant.layers.iter().zip(&image.layers);
         for (digest, path) in layers.chain([(&variant.config, &image.config)]) {
             let Extent { position, size } = files.place(path)?;
@@ -282,8 +310,7 @@ impl LocalImage {
             };
             self.blobs.insert(digest.clone(), file);
         }
-        self.variants.push(variant);
-        Ok(())
+        self.insert_variant(variant)
     }
 }
 

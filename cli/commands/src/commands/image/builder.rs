@@ -12,14 +12,19 @@ use std::{
     io,
     os::unix::ffi::OsStrExt,
     path::PathBuf,
-    process::Stdio,
+    process::{ExitStatus, Stdio},
     time::Duration,
 };
 
 use muster_archive::LocalImage;
 use muster_compose::{build::BuildCommand, stack::ContentSource};
 use muster_types::rfc3339::UtcTime;
-use tokio::{process::Command, time::timeout};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
+    process::Command,
+    sync::mpsc,
+    time::timeout,
+};
 
 use crate::{
     commands::dial_stdio::is_other_program, environment::CommandEnvironment, error::Error,
@@ -29,6 +34,8 @@ use crate::{
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The environment variable that makes `docker build` use `BuildKit`, and its value.
 const ENABLE_BUILDKIT: (&str, &str) = ("DOCKER_BUILDKIT", "1");
+/// Maximum length of a line of a build's output. A longer one is split.
+const LINE_BYTES_MAX: u64 = 64 << 10;
 /// The supported programs, in the order of preference.
 const PROGRAMS: [&str; 3] = ["docker", "podman", "buildah"];
 
@@ -37,6 +44,15 @@ const PROGRAMS: [&str; 3] = ["docker", "podman", "buildah"];
 pub(crate) struct ImageBuilder {
     pub(crate) name: &'static str,
     path: PathBuf,
+}
+
+/// Where the output of a build goes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BuildOutput<'a> {
+    /// To standard error, where the builder may draw on a terminal.
+    Direct,
+    /// To a queue, as whole lines that begin with the image's name. This is for builds that run together.
+    Lines(&'a mpsc::Sender<String>),
 }
 
 /// Where an image in a builder's store has come from.
@@ -141,6 +157,25 @@ impl ImageBuilder {
     /// Runs the command until it exits. Its output goes to standard error, where the user sees it as progress.
     async fn run(&self, mut command: Command) -> io::Result<()> {
         let status = command.stdout(io::stderr()).status().await?;
+        self.check(status)
+    }
+
+    /// Runs the command until it exits, and queues its output as lines that begin with `name`.
+    async fn run_prefixed(
+        &self,
+        mut command: Command,
+        name: &str,
+        lines: &mpsc::Sender<String>,
+    ) -> io::Result<()> {
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn()?;
+        let stdout = queue_lines(child.stdout.take(), name, lines);
+        let stderr = queue_lines(child.stderr.take(), name, lines);
+        tokio::try_join!(stdout, stderr)?;
+        self.check(child.wait().await?)
+    }
+
+    fn check(&self, status: ExitStatus) -> io::Result<()> {
         if status.success() {
             Ok(())
         } else {
@@ -148,6 +183,25 @@ impl ImageBuilder {
                 "{} has failed ({status})",
                 self.name
             )))
+        }
+    }
+
+    /// Has docker's engine search a registry. Only that registry learns whether the request has arrived.
+    pub(crate) async fn search(&self, term: &str) {
+        let mut command = self.command(["search", "--", term]);
+        drop(timeout(INSPECT_TIMEOUT, command.output()).await);
+    }
+
+    /// Has docker's engine push an image under the name `target`, which the image has only meanwhile. The output and
+    /// the result are dropped, because the registry knows best what has arrived.
+    pub(crate) async fn push_as(&self, name: &str, target: &str) {
+        for args in [
+            ["tag", "--", name, target],
+            ["push", "--quiet", "--", target],
+            ["rmi", "--no-prune", "--", target],
+        ] {
+            let mut command = self.command(args);
+            drop(command.env_remove("DOCKER_CONTENT_TRUST").output().await);
         }
     }
 
@@ -191,12 +245,21 @@ impl ImageBuilder {
         }
     }
 
+    /// Returns whether builds may run together, which is the case with buildx.
+    ///
+    /// `BuildKit` runs a step that two builds share only once. Other builders would run it twice, and later use one of
+    /// the two results for both images. An unchanged build would then replace tasks.
+    pub(crate) async fn can_build_together(&self) -> bool {
+        self.name == "docker" && self.has_load_flag(false).await
+    }
+
     /// Builds the image and returns one of its [`LocalImage::ids`]. Without a `platform`, it builds for this machine.
     pub(crate) async fn build(
         &self,
         name: &str,
         build: &BuildCommand,
         platform: Option<&str>,
+        output: BuildOutput<'_>,
     ) -> io::Result<String> {
         let mut command = self.command(["build", "--tag", name]);
         let directory = tempfile::tempdir()?;
@@ -225,10 +288,36 @@ impl ImageBuilder {
         let id_file = directory.path().join("id");
         command.arg("--iidfile").arg(&id_file);
         command.arg("--").arg(&build.context);
-        self.run(command).await?;
+        match output {
+            BuildOutput::Direct => self.run(command).await?,
+            BuildOutput::Lines(lines) => self.run_prefixed(command, name, lines).await?,
+        }
         let id = fs::read_to_string(id_file)
             .map_err(|_| io::Error::other(format!("{} has named no image", self.name)))?;
         Ok(with_algorithm(id.trim()))
+    }
+}
+
+/// Reads a program's output to its end, and queues each line that is not empty with `name` before it.
+async fn queue_lines(
+    output: Option<impl AsyncRead + Unpin>,
+    name: &str,
+    lines: &mpsc::Sender<String>,
+) -> io::Result<()> {
+    let Some(output) = output else {
+        return Ok(());
+    };
+    let mut reader = BufReader::new(output);
+    loop {
+        let mut line = Vec::new();
+        let mut limited = (&mut reader).take(LINE_BYTES_MAX);
+        if limited.read_until(b'\n', &mut line).await? == 0 {
+            return Ok(());
+        }
+        let line = String::from_utf8_lossy(&line).trim_end().to_owned();
+        if !line.is_empty() {
+            drop(lines.send(format!("{name} | {line}")).await);
+        }
     }
 }
 

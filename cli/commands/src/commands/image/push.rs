@@ -6,6 +6,7 @@
 //! and sets the name. A push that fails before the last step leaves the name as it was.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -14,7 +15,10 @@ use std::{
 use futures_util::future::try_join;
 use muster_archive::{ArchivedFile, LocalImage, as_blob};
 use muster_proto::v1::{self, image_data_client::ImageDataClient};
-use muster_types::{cluster_image::CHUNK_BYTES, parse, show};
+use muster_types::{
+    cluster_image::{CHUNK_BYTES, ImageVariant},
+    parse, show,
+};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -114,61 +118,103 @@ pub(crate) async fn send(
     daemon: &Daemon,
     out: &mut Out,
 ) -> Result<String, Error> {
-    let mut progress = Progress::default();
-    let mut client = daemon.cluster_images();
-    let mut request = v1::PushRequest {
-        name: name.to_owned(),
-        variants: image.variants.iter().map(Into::into).collect(),
-        node_id: String::new(),
-    };
-    let plan = client.begin_push(request.clone()).await?.into_inner();
-    request.node_id = plan.node_id;
-    let missing_blobs: Vec<_> = plan
-        .missing
-        .iter()
-        .filter_map(|digest| image.blobs.get_key_value(digest))
-        .collect();
-    let total_bytes = missing_blobs.iter().map(|(_, file)| file.size).sum::<u64>();
+    let push = Push::begin(name, &image.variants, daemon).await?;
+    push.finish(&image.blobs, daemon, out).await
+}
 
-    // The channel has the number of bytes that were read from the blobs. It closes when the uploads have finished.
-    let (read_bytes_sender, mut read_bytes) = watch::channel(0);
-    let uploads = upload_blobs(daemon, &request.node_id, &missing_blobs, read_bytes_sender);
-    let show_progress = async {
-        while read_bytes.changed().await.is_ok() {
-            let percent = *read_bytes.borrow() * 100 / total_bytes.max(1);
-            progress.show(&format!("pushing {name} ({percent} %)"), out);
+/// A push for which the cluster has named the blobs that it lacks.
+#[derive(Debug)]
+pub(crate) struct Push {
+    request: v1::PushRequest,
+    /// The number of distinct blobs in the image.
+    blob_count: usize,
+    pub(crate) missing: Vec<String>,
+}
+
+impl Push {
+    pub(crate) async fn begin(
+        name: &str,
+        variants: &[ImageVariant],
+        daemon: &Daemon,
+    ) -> Result<Self, Error> {
+        let mut request = v1::PushRequest {
+            name: name.to_owned(),
+            variants: variants.iter().map(Into::into).collect(),
+            node_id: String::new(),
+        };
+        let mut client = daemon.cluster_images();
+        let plan = client.begin_push(request.clone()).await?.into_inner();
+        request.node_id = plan.node_id;
+        let mut digests: BTreeSet<&String> = BTreeSet::new();
+        for variant in variants {
+            digests.extend(&variant.layers);
+            digests.insert(&variant.config);
         }
-        Ok(())
-    };
-    let uploaded = try_join(uploads, show_progress).await;
-    let pushed = match uploaded {
-        Ok((sent_bytes, ())) => {
-            progress.show(
-                &format!("copying {name} to the other nodes that store images"),
-                out,
-            );
-            match client.finish_push(request).await {
-                Ok(response) => Ok((sent_bytes, response.into_inner())),
-                Err(status) => Err(Error::from(status)),
+        Ok(Self {
+            request,
+            blob_count: digests.len(),
+            missing: plan.missing,
+        })
+    }
+
+    /// Uploads the missing blobs, which must be among `blobs`, and sets the name. Returns the image's digest.
+    pub(crate) async fn finish(
+        self,
+        blobs: &BTreeMap<String, ArchivedFile>,
+        daemon: &Daemon,
+        out: &mut Out,
+    ) -> Result<String, Error> {
+        let request = self.request;
+        let name = request.name.clone();
+        let mut progress = Progress::default();
+        let mut client = daemon.cluster_images();
+        let missing_blobs: Vec<_> = self
+            .missing
+            .iter()
+            .filter_map(|digest| blobs.get_key_value(digest))
+            .collect();
+        let total_bytes = missing_blobs.iter().map(|(_, file)| file.size).sum::<u64>();
+
+        // The channel has the number of bytes that were read from the blobs. It closes when the uploads have finished.
+        let (read_bytes_sender, mut read_bytes) = watch::channel(0);
+        let uploads = upload_blobs(daemon, &request.node_id, &missing_blobs, read_bytes_sender);
+        let show_progress = async {
+            while read_bytes.changed().await.is_ok() {
+                let percent = *read_bytes.borrow() * 100 / total_bytes.max(1);
+                progress.show(&format!("pushing {name} ({percent} %)"), out);
             }
-        }
-        Err(error) => Err(error),
-    };
-    progress.end(out);
-    let (sent_bytes, stored) = pushed?;
-    out.note(format_args!(
-        "pushed {name} to {}: sent {} of {} blobs, {}",
-        show::counted(stored.holders.len(), "node"),
-        missing_blobs.len(),
-        image.blobs.len(),
-        show::bytes(sent_bytes)
-    ));
-    if stored.holders.len() == 1 && daemon.nodes().await?.len() > 1 {
-        out.warn(&[format!(
+            Ok(())
+        };
+        let uploaded = try_join(uploads, show_progress).await;
+        let pushed = match uploaded {
+            Ok((sent_bytes, ())) => {
+                progress.show(
+                    &format!("copying {name} to the other nodes that store images"),
+                    out,
+                );
+                match client.finish_push(request).await {
+                    Ok(response) => Ok((sent_bytes, response.into_inner())),
+                    Err(status) => Err(Error::from(status)),
+                }
+            }
+            Err(error) => Err(error),
+        };
+        progress.end(out);
+        let (sent_bytes, stored) = pushed?;
+        out.note(format_args!(
+            "pushed {name} to {}: sent {} of {} blobs, {}",
+            show::counted(stored.holders.len(), "node"),
+            missing_blobs.len(),
+            self.blob_count,
+            show::bytes(sent_bytes)
+        ));
+        if stored.holders.len() == 1 && daemon.nodes().await?.len() > 1 {
+            out.warn(&[format!(
             "only one node has image {name} until another one is up; keep it on this machine too"
         )]);
+        }
+        Ok(stored.digest)
     }
-    Ok(stored.digest)
 }
 
 /// Uploads the blobs to a node, one after another. Each blob is a digest and its file. Returns the number of bytes that

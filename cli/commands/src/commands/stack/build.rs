@@ -1,23 +1,27 @@
 //! `muster stack build`, and the builds of `muster stack deploy` and `muster up`.
 //!
 //! Builds run on this machine, and never on the nodes. No image is pushed unless all builds have succeeded, and an
-//! image that the cluster has already is not pushed again.
+//! image that the cluster has already is not pushed again. Builds that need no image of each other run together, if the
+//! builder allows that.
 //!
 //! An image has one *variant* for each platform. The cluster identifies a variant by its *config digest*, the digest of
 //! its configuration. Two images are equal if they have the same config digests.
 
 mod cache;
+mod images;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use muster_archive::LocalImage;
 use muster_compose::{
     Dialect, Findings, Stack,
     build::{BuildCommand, Builds},
 };
-use muster_types::placement::go_architecture;
+use muster_types::{pin::full_tag, placement::go_architecture};
+use tokio::sync::{Mutex, mpsc};
 
-use self::cache::BuildCache;
+use self::{cache::BuildCache, images::BuiltImages};
 use super::{
     deploy,
     files::{FileFlags, usable},
@@ -25,14 +29,20 @@ use super::{
 };
 use crate::{
     commands::image::{
-        builder::ImageBuilder,
-        push,
+        builder::{BuildOutput, ImageBuilder},
         share::{self, Delivery},
     },
     connect::Daemon,
     context::Context,
+    environment::CommandEnvironment,
     error::Error,
+    out::Out,
 };
+
+/// Maximum number of builds that run together. They share this machine's memory.
+const PARALLEL_BUILDS_MAX: usize = 4;
+/// Maximum number of lines of the builds that wait to be printed.
+const QUEUED_LINES_MAX: usize = 64;
 
 /// Build the images of a stack and push them to the cluster, without a deployment
 #[derive(clap::Args, Clone, Debug)]
@@ -80,8 +90,15 @@ pub(super) async fn build_and_push(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    for (name, image) in &build(builds, daemon, context).await? {
-        push::send(name, image, daemon, context.out).await?;
+    if builds.is_empty() {
+        return Ok(());
+    }
+    let builder = first_builder(context.environment)?;
+    let images = Mutex::new(BuiltImages::new(&builder));
+    let changed_images = build(builds, &builder, &images, daemon, context).await?;
+    let mut images = images.into_inner();
+    for (name, image) in &changed_images {
+        images.push(name, image, daemon, context.out).await?;
     }
     Ok(())
 }
@@ -95,15 +112,15 @@ pub(super) async fn unpushed(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> BTreeMap<String, LocalImage> {
-    let built = build(builds, daemon, context).await;
+    let built = build_only(builds, daemon, context).await;
     let mut images = review.note(built).unwrap_or_default();
     let delivery = Delivery::Collect(&mut images);
     review.note(deliver_unbuilt_images(stack, builds, delivery, daemon, context).await);
     images
 }
 
-/// Runs all builds. Returns the images that differ from the cluster's, by name.
-async fn build(
+/// Like [`build`], for a caller that pushes nothing.
+async fn build_only(
     builds: &Builds,
     daemon: &Daemon,
     context: &mut Context<'_>,
@@ -111,46 +128,104 @@ async fn build(
     if builds.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let Some(builder) = ImageBuilder::installed(context.environment)
-        .into_iter()
-        .next()
-    else {
-        return Err(Error::Failed(
+    let builder = first_builder(context.environment)?;
+    let images = Mutex::new(BuiltImages::new(&builder));
+    build(builds, &builder, &images, daemon, context).await
+}
+
+fn first_builder(environment: &dyn CommandEnvironment) -> Result<ImageBuilder, Error> {
+    let builder = ImageBuilder::installed(environment).into_iter().next();
+    builder.ok_or_else(|| {
+        Error::Failed(
             "nothing was changed: there is no builder on this machine; install docker, podman \
              or buildah, and check MUSTER_BUILDER"
                 .to_owned(),
-        ));
-    };
+        )
+    })
+}
+
+/// Runs all builds. Returns the images that differ from the cluster's, by name. The first failure stops the others.
+async fn build(
+    builds: &Builds,
+    builder: &ImageBuilder,
+    images: &Mutex<BuiltImages<'_>>,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<BTreeMap<String, LocalImage>, Error> {
     let node_platforms = node_platforms(daemon).await?;
     let names = builds.iter().map(|(name, _)| name.clone()).collect();
     let locations = share::locate(daemon, names).await?;
+    let is_parallel = builds.len() > 1 && builder.can_build_together().await;
+    let limit = if is_parallel { PARALLEL_BUILDS_MAX } else { 1 };
+    let (lines, mut queued_lines) = mpsc::channel(QUEUED_LINES_MAX);
+    let runner = BuildRunner {
+        builder,
+        images,
+        environment: context.environment,
+        node_platforms: &node_platforms,
+        lines: &lines,
+        is_parallel,
+    };
+    let mut steps = vec![BuildStep::Waiting; builds.len()];
+    let mut running = FuturesUnordered::new();
     let mut changed_images = BTreeMap::new();
-    for ((name, location), (_, build)) in locations.into_iter().zip(builds) {
-        let platforms = if build.platforms.is_empty() {
-            &node_platforms
-        } else {
-            &build.platforms
-        };
-        let image = build_image(
-            &builder,
-            &name,
-            build,
-            platforms,
-            &location.configs,
-            context,
-        )
-        .await?;
-        // `build_image` skips the export if it can already tell that the cluster has the image.
-        let is_export_skipped = image.variants.is_empty();
-        let built_digests: BTreeSet<_> = image.configs().into_iter().collect();
-        let cluster_digests: BTreeSet<_> = location.configs.into_iter().collect();
-        if is_export_skipped || built_digests == cluster_digests {
-            context.out.note(format_args!("image {name} is unchanged"));
-            continue;
+    loop {
+        while running.len() < limit
+            && let Some(index) = next_build(builds, &steps)
+        {
+            steps[index] = BuildStep::Running;
+            let (name, command) = &builds[index];
+            let cluster_digests = &locations[index].1.configs;
+            let outcome = runner.run(name, command, cluster_digests);
+            running.push(async move { (index, outcome.await) });
         }
-        changed_images.insert(name, image);
+        let finished = tokio::select! {
+            finished = running.next() => finished,
+            Some(line) = queued_lines.recv() => {
+                print_line(&line, context.out);
+                continue;
+            }
+        };
+        while let Ok(line) = queued_lines.try_recv() {
+            print_line(&line, context.out);
+        }
+        let Some((index, outcome)) = finished else {
+            return Ok(changed_images);
+        };
+        steps[index] = BuildStep::Done;
+        let name = &builds[index].0;
+        if let Some(image) = outcome? {
+            changed_images.insert(name.clone(), image);
+        } else {
+            context.out.note(format_args!("image {name} is unchanged"));
+        }
     }
-    Ok(changed_images)
+}
+
+/// Prints a line of a build unchanged. A closed standard error is no reason to fail.
+fn print_line(line: &str, out: &mut Out) {
+    drop(out.note_bytes(format!("{line}\n").as_bytes()));
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BuildStep {
+    Waiting,
+    Running,
+    Done,
+}
+
+/// Returns the index of the first build that can start. `steps[i]` describes `builds[i]`.
+fn next_build(builds: &Builds, steps: &[BuildStep]) -> Option<usize> {
+    let mut unfinished = BTreeSet::new();
+    for (index, ((name, command), step)) in builds.iter().zip(steps).enumerate() {
+        if *step == BuildStep::Waiting && command.after.is_disjoint(&unfinished) {
+            return Some(index);
+        }
+        if *step != BuildStep::Done {
+            unfinished.insert(full_tag(name));
+        }
+    }
+    None
 }
 
 /// Returns the distinct platforms of the cluster's nodes, such as `linux/amd64`.
@@ -170,35 +245,91 @@ async fn node_platforms(daemon: &Daemon) -> Result<Vec<String>, Error> {
     Ok(platforms.into_iter().collect())
 }
 
-/// Builds one image for each of the platforms, and exports the results from the builder.
-///
-/// `cluster_digests` has the config digests of the cluster's image with this name. If there is only one platform and
-/// its build equals the cluster's image, nothing is exported, and the result has no variants.
-async fn build_image(
-    builder: &ImageBuilder,
-    name: &str,
-    build: &BuildCommand,
-    platforms: &[String],
-    cluster_digests: &[String],
-    context: &mut Context<'_>,
-) -> Result<LocalImage, Error> {
-    let local_platform = format!("linux/{}", go_architecture(std::env::consts::ARCH));
-    let mut image = LocalImage::default();
-    for platform in platforms {
-        context.out.note(format_args!(
-            "building {name} for {platform} with {}",
-            builder.name
-        ));
+/// What the builds of one command share.
+struct BuildRunner<'a, 'b> {
+    builder: &'a ImageBuilder,
+    images: &'a Mutex<BuiltImages<'b>>,
+    environment: &'a dyn CommandEnvironment,
+    node_platforms: &'a [String],
+    /// The queue of lines for standard error.
+    lines: &'a mpsc::Sender<String>,
+    is_parallel: bool,
+}
+
+impl BuildRunner<'_, '_> {
+    /// Builds one image for each of its platforms. Returns `None` if it equals the cluster's image with this name,
+    /// whose config digests are `cluster_digests`.
+    async fn run(
+        &self,
+        name: &str,
+        build: &BuildCommand,
+        cluster_digests: &[String],
+    ) -> Result<Option<LocalImage>, Error> {
+        let platforms = if build.platforms.is_empty() {
+            self.node_platforms
+        } else {
+            build.platforms.as_slice()
+        };
+        let is_only_platform = platforms.len() == 1;
+        let mut image = LocalImage::default();
+        for platform in platforms {
+            let id = self
+                .build_for(name, build, platform, is_only_platform)
+                .await?;
+            // A builder's image id is the config digest or, in some image stores, the digest of a manifest or an index.
+            // In the second case the ids never match here, and the digests are compared below.
+            if is_only_platform && cluster_digests == std::slice::from_ref(&id) {
+                return Ok(None);
+            }
+            let mut images = self.images.lock().await;
+            // The build for the next platform takes over the name, so the layers cannot be fetched later.
+            let variant = if is_only_platform {
+                images.describe(name, &id).await?
+            } else {
+                images.export(name, &id).await?
+            };
+            image.merge(variant).map_err(|error| {
+                Error::Failed(format!(
+                    "nothing was changed: the builds of {name} are not one image, because {error}; \
+                     name each architecture once in its platforms"
+                ))
+            })?;
+        }
+        let built_digests: BTreeSet<_> = image.configs().into_iter().collect();
+        let cluster_digests: BTreeSet<_> = cluster_digests.iter().cloned().collect();
+        let is_changed = !built_digests.is_empty() && built_digests != cluster_digests;
+        Ok(is_changed.then_some(image))
+    }
+
+    /// Runs the builder for one platform, and returns the image's id.
+    async fn build_for(
+        &self,
+        name: &str,
+        build: &BuildCommand,
+        platform: &str,
+        is_only_platform: bool,
+    ) -> Result<String, Error> {
+        let builder = self.builder;
+        let line = format!("building {name} for {platform} with {}", builder.name);
+        drop(self.lines.send(line).await);
         // The platform is left out where possible. With one, podman queries the registries even for a base image that
         // it has.
-        let needs_platform = platforms.len() > 1 || *platform != local_platform;
-        let platform_argument = needs_platform.then_some(platform.as_str());
-        let cache = BuildCache::open(context.environment, builder.name, name, platform)?;
+        let local_platform = format!("linux/{}", go_architecture(std::env::consts::ARCH));
+        let needs_platform = !is_only_platform || platform != local_platform;
+        let platform_argument = needs_platform.then_some(platform);
+        let cache = BuildCache::open(self.environment, builder.name, name, platform)?;
         let mut command = build.clone();
         if let Some(cache) = &cache {
             command.flags.extend(cache.flags());
         }
-        let outcome = builder.build(name, &command, platform_argument).await;
+        let output = if self.is_parallel {
+            BuildOutput::Lines(self.lines)
+        } else {
+            BuildOutput::Direct
+        };
+        let outcome = builder
+            .build(name, &command, platform_argument, output)
+            .await;
         let id = outcome.map_err(|error| {
             Error::Failed(format!(
                 "nothing was changed: the build of {name} did not succeed, because {error}; \
@@ -208,21 +339,8 @@ async fn build_image(
         if let Some(cache) = cache {
             cache.keep()?;
         }
-        // A builder's image id is the config digest or, in some image stores, the digest of a manifest or an index.
-        // In the second case the ids never match here, and the caller compares the digests after the export.
-        if platforms.len() == 1 && cluster_digests == std::slice::from_ref(&id) {
-            break;
-        }
-        builder.save(name, &mut image).await?;
-        if !image.ids.contains(&id) {
-            return Err(Error::Failed(format!(
-                "nothing was changed: the image {name} that {} has is not the one that was \
-                 just built; repeat the command while nothing else builds that name",
-                builder.name
-            )));
-        }
+        Ok(id)
     }
-    Ok(image)
 }
 
 /// Makes sure that the nodes can get each image of the stack that `builds` does not build.
@@ -312,4 +430,29 @@ async fn check_cluster_has(
 fn is_never_pulled(stack: &Stack, image: &str) -> bool {
     let mut services = stack.services.values();
     services.any(|service| service.never_pulls && service.spec.task.container.image == image)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        BuildStep::{Done, Running, Waiting},
+        *,
+    };
+
+    #[test]
+    fn a_build_waits_only_for_the_images_that_it_needs() {
+        let app = BuildCommand {
+            after: BTreeSet::from([full_tag("base"), full_tag("not-built-this-time")]),
+            ..BuildCommand::default()
+        };
+        let builds = vec![
+            ("base".to_owned(), BuildCommand::default()),
+            ("app".to_owned(), app),
+            ("other".to_owned(), BuildCommand::default()),
+        ];
+        assert_eq!(next_build(&builds, &[Waiting, Waiting, Waiting]), Some(0));
+        assert_eq!(next_build(&builds, &[Running, Waiting, Waiting]), Some(2));
+        assert_eq!(next_build(&builds, &[Running, Waiting, Done]), None);
+        assert_eq!(next_build(&builds, &[Done, Waiting, Running]), Some(1));
+    }
 }
