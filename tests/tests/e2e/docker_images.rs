@@ -181,3 +181,132 @@ fn a_dry_run_sees_the_newer_build_that_the_deployment_would_push() {
     assert!(plan.contains("replace shop_web.1"), "{plan}");
     assert_eq!(run("admin image ls --cluster --quiet"), images);
 }
+
+/// Runs a script on the host of the engine that builds, and returns its output.
+fn beside_builder(laptop: &Laptop, script: &str) -> String {
+    let mut shell = laptop.shell(0, &format!("{DOCKER}; {script}"));
+    let output = shell.output().expect("bash runs");
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{script}: {said}");
+    said
+}
+
+/// Lists the calls of docker in the file `calls`. Before a push, it records the endpoint's status for two users.
+const RECORDING_DOCKER: &str = r#"cat >docker <<END
+#!/bin/bash
+echo \$1 >>$HOME/calls
+[ \$1 != push ] || for user in 0 65534; do
+    setpriv --reuid \$user curl -qs -o /dev/null -w "\$user %{http_code}\n" http://\${4%%/*}/v2/ >>$HOME/calls
+done
+exec $(command -v docker) "\$@"
+END
+chmod +x docker"#;
+
+#[muster_lab::test(full(docker))]
+fn an_edit_moves_no_layer_of_the_base() {
+    const BASE_BYTES: u64 = 16_000_000;
+    require!(busybox::present().and_then(|()| command(&["curl", "--version"])));
+    let laptop = laptop(2);
+    let node = laptop.cluster[1].node_id();
+    let service = format!(
+        "{{build: site, deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [node.id=={node}]}}}}}}"
+    );
+    laptop.write(
+        "compose.yml",
+        &format!("services: {{api: {service}, web: {service}}}"),
+    );
+    let run = |script: &str| beside_builder(&laptop, script);
+    run(&format!(
+        "head -c {BASE_BYTES} /dev/urandom >app/version; docker build -q -t base:1 app
+        mkdir site; printf 'FROM base:1\\nCOPY edit /\\n' >site/Dockerfile"
+    ));
+    run(RECORDING_DOCKER);
+    // The bytes from the builder to the command, from the first node to the second, and from its daemon to its engine.
+    let counters = || -> Vec<u64> {
+        let said = run(r#"awk '$1 == "lo:" { print $10 }' /proc/net/dev
+            awk 'NR > 2 && $1 != "lo:" { sum += $10 } END { printf "%.0f\n", sum }' /proc/net/dev
+            awk '$1 == "wchar:" { print $2 }' /proc/$PID1/io"#);
+        let counts = said.lines().map(|line| line.parse().expect("a number"));
+        counts.collect()
+    };
+    let deploy = |edit: u32| -> Vec<u64> {
+        let before = counters();
+        run(&format!(
+            ": >calls; echo {edit} >site/edit; admin stack deploy --build -c compose.yml shop"
+        ));
+        let pairs = counters().into_iter().zip(before);
+        pairs.map(|(after, before)| after - before).collect()
+    };
+
+    let first = deploy(1);
+    assert!(first[1] > BASE_BYTES && first[2] > BASE_BYTES, "{first:?}");
+    for edit in [2, 3] {
+        let moved = deploy(edit);
+        assert!(
+            moved.iter().all(|bytes| *bytes < BASE_BYTES / 4),
+            "{moved:?}"
+        );
+        let calls = laptop.ok("cat calls");
+        assert!(!calls.contains("save"), "{calls}");
+        assert!(calls.contains("0 200\n65534 000"), "{calls}");
+        for name in ["shop_api", "shop_web"] {
+            let served = laptop.ok(&format!("admin exec {name} cat /edit"));
+            assert_eq!(served, edit.to_string());
+        }
+    }
+    assert!(!run("docker image ls --digests").contains("muster-build"));
+}
+
+#[muster_lab::test(full(docker))]
+fn an_engine_on_another_host_exports_an_id_once_and_pushes_nothing() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    let service = "{build: app, deploy: {update_config: {monitor: 1s}}}";
+    laptop.write(
+        "compose.yml",
+        &format!("services: {{api: {service}, web: {service}}}"),
+    );
+    // Both builds then come from the cache, so they have one id with every builder.
+    laptop.ok(&format!(
+        "{DOCKER}; echo 1 >app/version; docker build -q app"
+    ));
+    laptop.ok(RECORDING_DOCKER);
+    laptop.ok(&format!("{DOCKER}; admin stack build -c compose.yml shop"));
+    assert_eq!(laptop.ok("grep -xE 'save|push' calls"), "save");
+    let images = laptop.ok("admin image ls --cluster");
+    assert!(
+        images.contains("shop_api") && images.contains("shop_web"),
+        "{images}"
+    );
+}
+
+/// A builder like buildx. Each build waits until the other one has started, and then fails.
+const MEETING_DOCKER: &str = r#"#!/bin/bash
+[ "$2" != --help ] || { echo --load; exit; }
+touch $3.started
+for _ in {1..600}; do
+    [ -e shop_api.started -a -e shop_web.started ] && { echo "met the other build" >&2; break; }
+    sleep 0.1
+done
+exit 1
+"#;
+
+#[muster_lab::test(full(docker))]
+fn builds_run_together_and_their_lines_name_the_image() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    laptop.write(
+        "compose.yml",
+        "services: {api: {build: app}, web: {build: app, depends_on: [api]}}",
+    );
+    laptop.write("docker", MEETING_DOCKER);
+    let said = laptop.fails(
+        &format!("{DOCKER}; chmod +x docker; admin stack build -c compose.yml shop"),
+        "nothing was changed: the build of shop_",
+    );
+    assert!(
+        said.contains("shop_api | met the other build")
+            || said.contains("shop_web | met the other build"),
+        "{said}"
+    );
+}

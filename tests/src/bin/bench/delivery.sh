@@ -80,6 +80,101 @@ images() {
     echo "a new last layer of 1 MB: $(($(sent) - before)) bytes leave the laptop"
 }
 
+# project DIRECTORY KEYS_OF_API KEYS_OF_WEB: two services with health checks, both built on the base.
+project() {
+    local check='healthcheck: {test: [CMD, /bin/wget, -qO-, "http://127.0.0.1/"], interval: 1s}'
+    mkdir "$1"
+    printf '%s\n' 'FROM base:1' 'COPY index.html /www/' \
+        'CMD ["/bin/sh", "-c", "trap exit TERM; /bin/httpd -f -h /www & wait"]' >"$1/Dockerfile"
+    printf '%s\n' 'version: "3.8"' services: "  api: {build: ., $check, $2}" "  web: {build: ., $check, $3}" >"$1/compose.yml"
+}
+
+base() {
+    trap '[ $? = 0 ] || cat said >&2' EXIT
+    export MUSTER_BUILDER=docker
+    mkdir -p base .docker/cli-plugins && cp root.tar base
+    ln -s "$(command -v docker-buildx)" .docker/cli-plugins
+    head -c "${MEGABYTES}000000" /dev/urandom >base/large
+    printf '%s\n' 'FROM scratch' 'ADD root.tar /' 'COPY large /' 'ENV PATH=/bin' >base/Dockerfile
+    docker build -q -t base:1 base &>said
+    rm base/large
+}
+
+# timed_edit DIRECTORY COMMAND URL...: sets `served` to the milliseconds until one of the URLs serves a new page.
+# A poll has failed if no URL has responded.
+timed_edit() {
+    local page="$1 $round" failed=0 pages began deployment
+    echo "$page" >"$1/index.html"
+    sync
+    began=$(now)
+    (cd "$1" && $2) &>said &
+    deployment=$!
+    while pages=$(curl -fsm 20 "${@:3}" || true) && [[ $pages != *"$page"* ]]; do
+        [ -n "$pages" ] || failed=$((failed + 1))
+        [ $(($(now) - began)) -lt 1800000 ] || exit 1
+        kill -0 $deployment 2>/dev/null || wait $deployment
+        sleep 0.05
+    done
+    served=$(($(now) - began))
+    wait $deployment
+    if [ "$round" = 0 ]; then
+        echo "$1: the first deployment is served after $served ms"
+    else
+        echo "$1: edit $round is served after $served ms, the command takes $(($(now) - began)) ms, $failed polls fail"
+    fi
+}
+
+DEPENDS='depends_on: {api: {condition: service_healthy}}'
+
+edit() {
+    base
+    project compose 'restart: always' "$DEPENDS, ports: ['8081:80']"
+    project cluster 'restart: always' "$DEPENDS, ports: ['8080:80']"
+    for round in 0 1 2 3 4 5; do
+        timed_edit compose 'docker-compose up -d --build --wait' "http://$HOST0:8081"
+        peer=$served
+        timed_edit cluster 'muster up' "http://$HOST0:8080"
+        echo "  $(ratio "$served" "$peer") of Compose's time"
+    done
+}
+
+# Swarm's services use no virtual addresses, which need IPVS. For the pull, see above.
+deploy_to_swarm() {
+    export IMAGE=$LAPTOP:5000/site:$round
+    docker build -q -t "$IMAGE" .
+    docker push -q "$IMAGE"
+    local pulls=()
+    for host in 0 1 2; do
+        on $host pull -q "$IMAGE" &
+        pulls+=($!)
+    done
+    for pid in "${pulls[@]}"; do wait "$pid"; done
+    on 0 stack deploy --resolve-image never -c compose.yml site
+}
+
+edit-cluster() {
+    export DOCKER_HOST=$DOCKER0
+    NODES=3
+    swarm
+    muster -H "$SOCKET3" leave >said
+    muster cluster update --access-port 7443 >said
+    MUSTER_TOKEN=$(muster token create laptop --role admin)
+    export MUSTER_TOKEN MUSTER_HOST=https://$HOST0:7443 DOCKER_HOST=$DOCKER3
+    await 'muster node ls'
+    await "curl -fsm 5 http://$LAPTOP:5000/v2/"
+    base
+    local keys="image: '\${IMAGE}', deploy: {endpoint_mode: dnsrr}"
+    project swarm "$keys" "$keys, ports: [{target: 80, published: 8081, mode: host}]"
+    project cluster 'restart: always' "$DEPENDS, ports: ['8080:80']"
+    for round in 0 1 2 3 4 5; do
+        timed_edit swarm deploy_to_swarm http://{"$HOST0","$HOST1","$HOST2"}:8081
+        peer=$served
+        await "on 0 service inspect -f '{{json .UpdateStatus}}' site_api site_web | grep -cE 'null|completed' | grep -x 2"
+        timed_edit cluster 'muster up' http://{"$HOST0","$HOST1","$HOST2"}:8080
+        echo "  $(ratio "$served" "$peer") of the time of a registry and Swarm"
+    done
+}
+
 schedules() {
     cpu() { cat /proc/"$PID0"/task/*/schedstat | awk '{ sum += $1 } END { printf "%.0f", sum / 1e6 }'; }
     idle() {

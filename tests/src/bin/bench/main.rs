@@ -57,10 +57,13 @@ enum Benchmark {
         #[arg(long, default_value_t = 3)]
         rounds: usize,
     },
-    /// Images beside a registry and Swarm, 1,000 schedules, or the shop's switch from Swarm
+    /// An edit beside Compose or Swarm, images beside a registry, 1,000 schedules, or the shop's switch from Swarm
     Delivery {
-        #[arg(value_parser = ["images", "schedules", "switch"])]
+        #[arg(value_parser = ["edit", "edit-cluster", "images", "schedules", "switch"])]
         part: String,
+        /// Size of the base image of an edit
+        #[arg(long, default_value_t = 400)]
+        megabytes: u64,
     },
     /// Single commands from end to end
     Commands {
@@ -218,7 +221,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::Routes(size)) => routes::run(binary, &size)?,
         Some(Benchmark::Dashboard { services }) => dashboard::run(binary, services),
         Some(Benchmark::LogSink) => log_sink::run(binary),
-        Some(Benchmark::Delivery { part }) => delivery::run(binary, &part),
+        Some(Benchmark::Delivery { part, megabytes }) => delivery::run(binary, &part, megabytes),
         Some(Benchmark::Ports(size)) => ports::run(binary, &size)?,
         Some(Benchmark::Engine(size)) => engine::run(binary, size)?,
         Some(Benchmark::Backends(size)) => backends::run(binary, size)?,
