@@ -149,6 +149,9 @@ impl ClusterImageLoader for NodeImageStore {
                 "it is for another platform; push it for this one too",
             ));
         };
+        // Images with the same base take turns, so only the first one loads it.
+        let base = variant.layers.first().cloned().unwrap_or_default();
+        let _base_guard = self.lock(format!("base {base}")).await;
         let loaded = self.find_loaded(&variant).await;
         let report_percent =
             |percent: usize| progress(format!("fetching {} ({percent} %)", spec.image));
