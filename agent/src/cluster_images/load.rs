@@ -149,10 +149,11 @@ impl ClusterImageLoader for NodeImageStore {
                 "it is for another platform; push it for this one too",
             ));
         };
-        // Images with the same base take turns, so only the first one loads it.
+        // Images with the same new base take turns, so only the first one loads it.
         let base = variant.layers.first().cloned().unwrap_or_default();
-        let _base_guard = self.lock(format!("base {base}")).await;
+        let base_guard = self.lock(format!("base {base}")).await;
         let loaded = self.find_loaded(&variant).await;
+        let _base_guard = loaded.is_empty().then_some(base_guard);
         let report_percent =
             |percent: usize| progress(format!("fetching {} ({percent} %)", spec.image));
         let mut result = Ok(());
