@@ -218,9 +218,10 @@ async fn remove_services(
 ) -> Result<(), Error> {
     let closed_routes = ClosedRoutes::read(daemon).await;
     let mut batch = BatchOutcome::default();
-    for service in services {
+    let ids: Vec<&str> = services.iter().map(|service| service.id.as_str()).collect();
+    let removals = rm::remove_services(&ids, daemon).await;
+    for (service, removal) in services.iter().zip(removals) {
         let name = &service.spec.name;
-        let removal = rm::remove_service(&service.id, daemon).await;
         let outcome =
             removal.and_then(|()| context.out.line(format_args!("removed service {name}")));
         batch.note(outcome, context.out)?;

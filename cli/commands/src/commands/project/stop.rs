@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use muster_proto::v1;
 use muster_types::{
     isolation::OnIsolation, service::ServiceSpec, show, task_state::TaskState,
@@ -22,6 +23,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time that a task may take to exit beyond its grace period. It covers the draining of its connections.
 const EXIT_MARGIN: Duration = Duration::from_mins(2);
+/// Maximum number of services whose tasks are checked together. One after another, each would cost a round trip.
+const REQUESTS_MAX: usize = 16;
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct TimeoutFlag {
@@ -92,6 +95,7 @@ pub(super) async fn stop_together(
             spec.stop_within(timeout);
         }
     };
+    // One after another, because each may prompt for consent.
     for service in services {
         let (_, response) = update(daemon, &service.id, edit).await?;
         context.out.warn(&response.warnings);
@@ -106,8 +110,12 @@ pub(super) async fn stop_together(
         }
     }
     check_leader_stops(services, daemon).await?;
-    for service in services {
-        wait_for_exit(service, timeout, daemon, context).await?;
+    let waits = stream::iter(services)
+        .map(|service| async move { (service, wait_for_exit(service, timeout, daemon).await) });
+    let mut exits = waits.buffered(REQUESTS_MAX);
+    while let Some((service, warnings)) = exits.next().await {
+        let warnings = warnings?;
+        context.out.warn(&warnings);
         let name = &service.spec.name;
         context.out.line(format_args!("stopped service {name}"))?;
         context.out.flush()?;
@@ -164,12 +172,12 @@ async fn check_leader_stops(wave: &[&ServiceView], daemon: &Daemon) -> Result<()
     ))
 }
 
+/// Returns once the service's tasks have exited, with a warning for each whose node is down.
 async fn wait_for_exit(
     service: &ServiceView,
     timeout: Option<Duration>,
     daemon: &Daemon,
-    context: &mut Context<'_>,
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     let name = &service.spec.name;
     let grace_period = timeout.unwrap_or(service.spec.task.container.stop_grace_period);
     let deadline = Instant::now() + grace_period + EXIT_MARGIN;
@@ -193,8 +201,7 @@ async fn wait_for_exit(
                     )
                 })
                 .collect();
-            context.out.warn(&warnings);
-            return Ok(());
+            return Ok(warnings);
         };
         if Instant::now() >= deadline {
             return Err(Error::Failed(format!(

@@ -3,6 +3,7 @@
 //! The revisions are deleted first, and the services go before the secrets, configs and networks that they use. If one
 //! object cannot be removed, the command continues with the others and fails at the end. It removes no volume.
 
+use futures_util::{StreamExt, stream};
 use muster_proto::v1;
 
 use super::objects::{self, ObjectKind, StackObject};
@@ -13,6 +14,9 @@ use crate::{
     error::Error,
     wait::routes::ClosedRoutes,
 };
+
+/// Maximum number of removals in flight. One after another, each would cost a round trip.
+const REMOVALS_MAX: usize = 16;
 
 /// Remove stacks: their services, networks, secrets and configs
 ///
@@ -68,9 +72,7 @@ pub(in crate::commands) async fn remove_stacks(
         if stack_objects.is_empty() && !had_revisions {
             batch.note(Err(super::no_such_stack(stack)), context.out)?;
         }
-        for object in stack_objects {
-            remove_object(object, output, daemon, &mut batch, context).await?;
-        }
+        remove_objects(&stack_objects, output, daemon, &mut batch, context).await?;
         if has_grants(stack, daemon).await {
             context.out.note(format_args!(
                 "the grants of {stack} stay; `muster stack allow {stack}` lists them"
@@ -81,34 +83,52 @@ pub(in crate::commands) async fn remove_stacks(
     batch.outcome()
 }
 
-/// Removes one object and prints a line, or records in `batch` why it stays.
-async fn remove_object(
-    object: &StackObject,
+/// Removes the objects, the services first. Prints a line for each, or records in `batch` why it stays.
+async fn remove_objects(
+    objects: &[&StackObject],
     output: RemovalOutput,
     daemon: &Daemon,
     batch: &mut BatchOutcome,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let name = &object.name;
-    let removal = match &object.kind {
-        ObjectKind::Service { id, .. } => remove_service(id, daemon).await,
-        ObjectKind::Network => network::rm::remove(daemon, name, context.out).await,
-        ObjectKind::File(kind) => file::rm::remove(daemon, *kind, name, context.out).await,
-        ObjectKind::RotatedSecret => {
-            context.out.note(format_args!(
-                "secret {name} stays, because no file may have its content from `muster secret update`; \
-                 `muster secret rm {name}` removes it"
-            ));
-            return Ok(());
+    let mut services = Vec::new();
+    let mut ids = Vec::new();
+    for &object in objects {
+        if let ObjectKind::Service { id, .. } = &object.kind {
+            services.push(object);
+            ids.push(id.as_str());
         }
-    };
-    let line = match output {
-        RemovalOutput::Names => name.clone(),
-        RemovalOutput::Sentences => format!("removed {}", description(object)),
-    };
-    let outcome = removal.and_then(|()| context.out.line(line));
-    batch.note(outcome, context.out)?;
+    }
+    let removals = remove_services(&ids, daemon).await;
+    for (object, removal) in services.into_iter().zip(removals) {
+        let outcome = removal.and_then(|()| context.out.line(removal_line(object, output)));
+        batch.note(outcome, context.out)?;
+    }
+    for &object in objects {
+        let name = &object.name;
+        let removal = match &object.kind {
+            ObjectKind::Service { .. } => continue,
+            ObjectKind::Network => network::rm::remove(daemon, name, context.out).await,
+            ObjectKind::File(kind) => file::rm::remove(daemon, *kind, name, context.out).await,
+            ObjectKind::RotatedSecret => {
+                context.out.note(format_args!(
+                    "secret {name} stays, because no file may have its content from `muster secret update`; \
+                     `muster secret rm {name}` removes it"
+                ));
+                continue;
+            }
+        };
+        let outcome = removal.and_then(|()| context.out.line(removal_line(object, output)));
+        batch.note(outcome, context.out)?;
+    }
     Ok(())
+}
+
+fn removal_line(object: &StackObject, output: RemovalOutput) -> String {
+    match output {
+        RemovalOutput::Names => object.name.clone(),
+        RemovalOutput::Sentences => format!("removed {}", description(object)),
+    }
 }
 
 /// Returns whether the stack has grants. Returns `false` if the grants cannot be listed.
@@ -155,7 +175,16 @@ fn description(object: &StackObject) -> String {
     }
 }
 
-pub(in crate::commands) async fn remove_service(id: &str, daemon: &Daemon) -> Result<(), Error> {
+/// Removes the services together. Returns one result for each id, in their order.
+pub(in crate::commands) async fn remove_services(
+    ids: &[&str],
+    daemon: &Daemon,
+) -> Vec<Result<(), Error>> {
+    let removals = stream::iter(ids).map(|id| remove_service(id, daemon));
+    removals.buffered(REMOVALS_MAX).collect().await
+}
+
+async fn remove_service(id: &str, daemon: &Daemon) -> Result<(), Error> {
     let request = v1::RemoveServiceRequest { id: id.to_owned() };
     daemon.control().remove_service(request).await?;
     Ok(())
