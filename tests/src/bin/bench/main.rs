@@ -15,6 +15,7 @@ mod docker_api;
 mod engine;
 mod etcd;
 mod failover;
+mod features;
 mod hop;
 mod idle;
 mod log_sink;
@@ -64,6 +65,12 @@ enum Benchmark {
         /// Size of the base image of an edit
         #[arg(long, default_value_t = 400)]
         megabytes: u64,
+    },
+    /// Each feature once through each interface, with a small project and with one ten times as large
+    Features {
+        /// The interfaces to time (default: all)
+        #[arg(value_parser = ["host", "ssh", "tls", "docker", "dashboard"])]
+        interfaces: Vec<String>,
     },
     /// Single commands from end to end
     Commands {
@@ -220,6 +227,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::Standby(options)) => standby::run(binary, &options)?,
         Some(Benchmark::Routes(size)) => routes::run(binary, &size)?,
         Some(Benchmark::Dashboard { services }) => dashboard::run(binary, services),
+        Some(Benchmark::Features { interfaces }) => features::run(binary, &interfaces)?,
         Some(Benchmark::LogSink) => log_sink::run(binary),
         Some(Benchmark::Delivery { part, megabytes }) => delivery::run(binary, &part, megabytes),
         Some(Benchmark::Ports(size)) => ports::run(binary, &size)?,
