@@ -273,7 +273,9 @@ impl ImageBuilder {
         if self.name == "docker" {
             let needs_buildkit = needs_buildkit(build);
             command.envs(needs_buildkit.then_some(ENABLE_BUILDKIT));
-            if self.has_load_flag(needs_buildkit).await {
+            // Builds run together only with buildx, and the query would start it once more.
+            let is_buildx = matches!(output, BuildOutput::Lines(_));
+            if is_buildx || self.has_load_flag(needs_buildkit).await {
                 command.arg("--load");
             }
         } else {
