@@ -535,6 +535,8 @@ fn the_core_uses_no_runtime_clock_or_randomness() {
             .enumerate()
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
         {
+            // A field such as `awaits_successor` is not the keyword.
+            let line = line.replace(".awaits_", ".");
             for banned in BANNED_IN_CORE
                 .iter()
                 .filter(|banned| line.contains(**banned))

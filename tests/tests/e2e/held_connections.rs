@@ -65,26 +65,31 @@ fn connections_are_refused_after_a_task_is_killed_or_its_host_is_lost() {
     let mut lab = BusyboxCluster::make(binary(), 3);
     lab.muster("network create app");
     let spare = lab.cluster[2].node_id();
-    lab.muster(&format!("node update --availability pause {spare}"));
+    // The pause keeps each successor waiting. A client could otherwise miss the outage between two of its SYNs.
+    let pause = format!("node update --availability pause {spare}");
+    lab.muster(&pause);
     create_server(
         &lab,
         "--update-order stop-first --health-tcp 80 --health-start-period 1m",
     );
-    lab.muster(&format!("node update --availability active {spare}"));
     create_client(&lab);
 
     lab.power_off(1);
-    assert_refused_until_reached(&lab, 2);
+    wait_for_refusal(&lab);
+    lab.muster(&format!("node update --availability active {spare}"));
+    lab.until_shell("client", &has_reached(2));
 
+    lab.muster(&pause);
     lab.shell("client", ": >/tmp/errors");
     // The command may end with its container.
     drop(lab.try_shell("server", "kill -9 $(cat /tmp/pid)"));
-    assert_refused_until_reached(&lab, 3);
+    wait_for_refusal(&lab);
 }
 
-/// Checks that the client's host holds no connection until this number of tasks has responded.
-fn assert_refused_until_reached(lab: &BusyboxCluster, tasks: usize) {
-    wait::until("the next task to respond", || {
+/// Waits until the client is refused repeatedly, and checks that its host holds no connection meanwhile.
+fn wait_for_refusal(lab: &BusyboxCluster) {
+    let is_refused = "[ $(grep -c 'Connection refused' /tmp/errors) -ge 20 ]";
+    wait::until("the client to be refused", || {
         let listed = lab
             .hosts
             .command(0, "nft")
@@ -94,13 +99,11 @@ fn assert_refused_until_reached(lab: &BusyboxCluster, tasks: usize) {
         let (_, rest) = rules.split_once("set held {").expect("the set exists");
         let (held, _) = rest.split_once('}').expect("the set ends");
         assert!(!held.contains("elements"), "{rules}");
-        let printed = lab.try_shell("client", &has_reached(tasks));
+        let printed = lab.try_shell("client", is_refused);
         if printed.status.success() {
             Ok(())
         } else {
             Err(printed)
         }
     });
-    let errors = lab.shell("client", "cat /tmp/errors");
-    assert!(errors.contains("Connection refused"), "{errors}");
 }
