@@ -117,9 +117,13 @@ pub(crate) async fn forget_translated_udp(outdated: &BTreeSet<Translation>) -> i
 
 /// Forgets TCP connections that the address has not responded to yet. The client sends its first packet
 /// again, and another task gets it. Returns their number.
+///
+/// This includes the closed ones. If this host rejects a SYN that it has translated, the entry counts as closed, but
+/// the client ignores the reset. Its next SYNs would keep that translation for ten seconds.
 pub async fn forget_unreplied(address: Ipv4Addr) -> io::Result<usize> {
-    let is_unreplied =
-        |flow: &Flow| flow.protocol == PROTOCOL_TCP && flow.tcp_state == TCP_SYN_SENT;
+    let is_unreplied = |flow: &Flow| {
+        flow.protocol == PROTOCOL_TCP && matches!(flow.tcp_state, TCP_SYN_SENT | TCP_CLOSED)
+    };
     forget(address, is_unreplied).await
 }
 
