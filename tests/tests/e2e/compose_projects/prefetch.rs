@@ -1,7 +1,7 @@
 //! Nodes fetch the images of a deployment's later steps while earlier ones run.
 
 use muster_lab::require;
-use muster_tests::{busybox, engine};
+use muster_tests::{busybox, engine, laptop::NODES};
 use serde_json::json;
 
 use super::laptop;
@@ -23,8 +23,9 @@ fn a_node_fetches_an_image_before_its_step_starts() {
     std::fs::write(laptop.home().join("later.tar"), archive).expect("a file");
     laptop.write("compose.yml", WAITING);
     laptop.ok("admin image push --archive later.tar later:1
-        muster -H $SOCKET2 image ls --quiet >before
-        admin stack deploy --detach -c compose.yml shop");
+        muster -H $SOCKET2 image ls --quiet >before");
+    // Even with `--detach`, the command waits until all steps have begun.
+    let _deployment = laptop.spawn(NODES, "admin stack deploy -c compose.yml shop");
     laptop.until("muster -H $SOCKET2 image ls --quiet | grep -vxFf before");
     let services = laptop.ok("admin service ls");
     assert!(!services.contains("shop_web"), "{services}");
