@@ -81,7 +81,8 @@ configure() {
         [ ! -e "/usr/lib/systemd/system/$unit" ] || systemctl disable "$unit"
     done
     systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
-        dpkg-db-backup.timer getty.target serial-getty@.service user@.service
+        dpkg-db-backup.timer getty.target serial-getty@.service user@.service ldconfig.service systemd-binfmt.service \
+        systemd-journal-catalog-update.service
     ln -sf ../run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
     # The first boot would compile a hundred AppArmor profiles. Those that a container or its engine can meet stay.
     find /etc/apparmor.d -maxdepth 1 -type f | grep -vE '/(busybox|crun|runc|unprivileged_userns|lsb_release)$' | xargs -r rm
