@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(setup network containers firewalld released upgrade)
+all_steps=(setup services network containers firewalld released upgrade)
 
 usage() {
     cat <<TEXT
@@ -15,7 +15,7 @@ usage: cluster.sh [options] [STEP...]
   --continue        use the hosts that --keep has left
 
 Steps, in their order (default: all): ${all_steps[*]}
-The first four share hosts 1 to 3, and the last two share hosts 4 and 5. Each needs the steps before it on its hosts.
+The first five share hosts 1 to 3, and the last two share hosts 4 and 5. Each needs the steps before it on its hosts.
 VM_DIR and the other variables of vm.sh apply. VM_WAIT limits each wait (seconds, 600).
 TEXT
 }
@@ -87,11 +87,24 @@ laptop() { try_laptop "$@" || fail "the command exited with $?"; }
 
 # The hosts
 
-# boot HOST SYSTEM [UNIT...]
+systems=([1]=debian13 debian13 debian13-arm64 debian13 debian13)
+units=([1]=firewalld 'firewalld containerd docker' '' 'firewalld containerd docker' firewalld)
+
+boot_one() {
+    on "$1" true 2>/dev/null || vm up "$1" "${systems[$1]}"
+    [ -z "${units[$1]}" ] || run "$1" systemctl enable --now --quiet "${units[$1]}"
+}
+
+# boot HOST...: all at once.
 boot() {
-    [ -e "$dir/$2/base.img" ] || vm build "$2"
-    on "$1" true 2>/dev/null || vm up "$1" "$2"
-    [ $# -eq 2 ] || run "$1" systemctl enable --now --quiet "${@:3}"
+    local host job jobs=()
+    vm client true
+    for host; do [ -e "$dir/${systems[host]}/base.img" ] || vm build "${systems[host]}"; done
+    for host; do
+        boot_one "$host" &
+        jobs+=($!)
+    done
+    for job in "${jobs[@]}"; do wait "$job"; done
 }
 
 # task_on HOST COMMAND: runs the command in the task of the service `boxHOST`.
@@ -107,15 +120,20 @@ task_on() {
 }
 servers() { on "$1" pgrep -x httpd; }
 is_out_of_memory() { muster service ps --no-trunc "$1" | grep 'out of memory'; }
-has_replicas() { muster service ls --format '{{.Name}} {{.Replicas}}' | grep "^$1 $2"; }
+all_run() { [ "$(muster service ls --format '{{.Replicas}}' | sort | xargs)" = '1/1 1/1 1/1 1/1 3/3' ]; }
+has_one_server() { [ "$(servers "$1" | wc -l)" -eq 1 ]; }
+
+# A busy host can miss the deadline of the check of the other nodes.
+check_doctor() {
+    await "doctor passes on host$1" on "$1" muster doctor
+    sed 's/^/        /' "$scratch/last"
+}
 
 # Steps
 
 step_setup() {
     local host setup=(cluster setup --package dist --trust-new-hosts --managers 1 root@10.0.0.{1,2,3})
-    boot 1 debian13 firewalld
-    boot 2 debian13 firewalld containerd docker
-    boot 3 debian13-arm64
+    boot 1 2 3
     ! try_laptop "${setup[@]}" || fail "the setup succeeded through closed firewalls"
     grep -q 'no host was changed' <<<"$output" || fail "the closed firewalls were not found first"
     cp "$scratch/output" "$scratch/rejection"
@@ -134,6 +152,7 @@ step_setup() {
 # The containers reach each other by name, and the client reaches them through each host.
 check_traffic() {
     local host other sum
+    muster cert root >"$scratch/root.pem"
     for host in 1 2 3; do
         other=$((host % 3 + 1))
         sum=$(task_on "$other" 'busybox head -c 2097152 /dev/urandom | busybox tee /tmp/data | busybox sha256sum')
@@ -148,7 +167,7 @@ check_traffic() {
     done
 }
 
-step_network() {
+step_services() {
     local host
     make_image 1 amd64.tar
     make_image 3 arm64.tar
@@ -160,14 +179,13 @@ step_network() {
             --limit-memory 64m --limit-cpu 0.5 --limit-pids 50 box:1
     done
     laptop service create -d --name direct --mode global -p mode=host,published=8100,target=80 box:1
-    for host in 1 2 3; do await "box$host runs" has_replicas "box$host" 1/1; done
     laptop service create -d --name web --constraint node.platform.arch==aarch64 --network app -p 8000:80 --route web.test:80 box:1
-    await "web runs" has_replicas web 1/1
+    await "all services run" all_run
     for host in 1 2; do run "$host" 'firewall-cmd --add-port=8000/tcp && firewall-cmd --permanent --add-port=8000/tcp'; done
-    muster cert root >"$scratch/root.pem"
-    check_traffic
     laptop service ls
 }
+
+step_network() { check_traffic; }
 
 step_containers() {
     local host machines=([1]=x86_64 x86_64 aarch64)
@@ -181,7 +199,7 @@ step_containers() {
             "$(task_on "$host" 'busybox unshare --user busybox true 2>&1 | busybox sed "s/.*: //"')"
         expect "the processes of box$host are confined, and signal each other" '(enforce)' \
             "$(task_on "$host" 'sleep 30 & kill $! && kill -0 1 && busybox cut -d " " -f 2 /proc/self/attr/current')"
-        run "$host" muster doctor
+        check_doctor "$host"
     done
     expect "host1 has the settings of Ubuntu" '1 1 2' \
         "$(on 1 sysctl -n kernel.{apparmor_restrict_unprivileged_unconfined,yama.ptrace_scope} net.ipv4.conf.all.rp_filter | xargs)"
@@ -193,13 +211,19 @@ step_containers() {
 
 step_firewalld() {
     local host
-    muster cert root >"$scratch/root.pem"
     url=$published_url
     start_load 1
     for host in 1 2; do run "$host" firewall-cmd --reload; done
     stop_lossless_load "the reload of firewalld"
     check_traffic
-    for host in 1 2; do run "$host" muster doctor; done
+    # firewalld denies its port, which `status` reports.
+    laptop service rm direct
+    await "Docker Engine has stopped the task" has_one_server 2
+    for host in 1 2; do
+        check_doctor "$host"
+        expect "AppArmor has denied no signal on host$host" '' "$(on "$host" "dmesg | grep 'DENIED.*operation=.signal'; true")"
+    done
+    await "the cluster has no problem" muster status
     laptop status
 }
 
@@ -208,8 +232,7 @@ step_released() {
     # The memory and the CPUs are needed for the next two hosts.
     for host in 1 2 3; do [ "$keep" = yes ] || vm cut "$host"; done
     package_released
-    boot 4 debian13 firewalld containerd docker
-    boot 5 debian13 firewalld
+    boot 4 5
     make_image 5 box.tar
     for host in 4 5; do
         run "$host" 'firewall-cmd --permanent --add-port=7377/tcp --add-port=8000/tcp &&' \
@@ -226,7 +249,7 @@ step_released() {
 }
 
 step_upgrade() {
-    local before manager=(-H ssh://root@10.0.0.5)
+    local host before manager=(-H ssh://root@10.0.0.5)
     url=$published_url
     before=$(servers 4; servers 5)
     (umask 077 && head -c 24 /dev/urandom | base64 >"$laptop_home/backup.key")
@@ -239,6 +262,7 @@ step_upgrade() {
     laptop "${manager[@]}" service create -d --name client --constraint node.hostname==host5 --network app box:1
     await "the upgraded cluster has networks" muster "${manager[@]}" exec client timeout 60 wget -qO- http://client/
     laptop "${manager[@]}" status
+    for host in 4 5; do check_doctor "$host"; done
 }
 
 finish() {
