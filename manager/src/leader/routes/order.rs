@@ -69,6 +69,19 @@ pub(super) async fn addresses_of(host: &str) -> Vec<String> {
         .collect()
 }
 
+/// A validation can fail before the authority has responded to the request for it. That response then has the
+/// validation's error, and only the order's state distinguishes it from a rejected request.
+async fn has_failed_validation(order: &mut Order, error: &CertificateError) -> bool {
+    let Some(Error::Api(problem)) = error.downcast_ref() else {
+        return false;
+    };
+    if kind_of(problem) == "rateLimited" {
+        return false;
+    }
+    let state = order.refresh().await;
+    state.is_ok_and(|state| state.status == OrderStatus::Invalid)
+}
+
 impl<'a> AcmeJob<'a> {
     pub(super) fn new(
         keeper: &'a RouteKeeper,
@@ -278,8 +291,11 @@ impl<'a> AcmeJob<'a> {
 
     async fn obtain(&mut self) -> Result<StoredCertificate> {
         let (mut order, key) = self.open_order().await?;
-        if order.state().status == OrderStatus::Pending {
-            self.start_validation(&mut order, &key).await?;
+        if order.state().status == OrderStatus::Pending
+            && let Err(error) = self.start_validation(&mut order, &key).await
+            && !has_failed_validation(&mut order, &error).await
+        {
+            return Err(error);
         }
         let mut delay = POLL_INTERVAL;
         loop {
