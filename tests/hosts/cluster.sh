@@ -123,6 +123,13 @@ is_out_of_memory() { muster service ps --no-trunc "$1" | grep 'out of memory'; }
 all_run() { [ "$(muster service ls --format '{{.Replicas}}' | sort | xargs)" = '1/1 1/1 1/1 1/1 3/3' ]; }
 has_one_server() { [ "$(servers "$1" | wc -l)" -eq 1 ]; }
 
+# change_firewall HOST COMMAND: on a busy machine, a reload outlasts the 25 seconds that firewall-cmd waits for it.
+change_firewall() {
+    ! try "$@" || return 0
+    grep -q 'Did not receive a reply' <<<"$output" || fail "the command failed"
+    await "firewalld has finished on host$1" on "$1" firewall-cmd --state
+}
+
 # A busy host can miss the deadline of the check of the other nodes.
 check_doctor() {
     await "doctor passes on host$1" on "$1" muster doctor
@@ -141,7 +148,7 @@ step_setup() {
         awk -v host="root@10.0.0.$host" '!/^ / { is_own = ($1 == host && /has the firewall/); next } is_own { $1 = $1; print }' \
             "$scratch/rejection" >"$scratch/commands"
         [ -s "$scratch/commands" ] || fail "there are no commands for the firewall of host$host"
-        while read -r line; do run "$host" "$line"; done <"$scratch/commands"
+        while read -r line; do change_firewall "$host" "$line"; done <"$scratch/commands"
     done
     laptop "${setup[@]}"
     # With the default lease, an emulated node is down whenever it is busy.
@@ -213,7 +220,7 @@ step_firewalld() {
     local host
     url=$published_url
     start_load 1
-    for host in 1 2; do run "$host" firewall-cmd --reload; done
+    for host in 1 2; do change_firewall "$host" firewall-cmd --reload; done
     stop_lossless_load "the reload of firewalld"
     check_traffic
     # firewalld denies its port, which `status` reports.
@@ -235,7 +242,7 @@ step_released() {
     boot 4 5
     make_image 5 box.tar
     for host in 4 5; do
-        run "$host" 'firewall-cmd --permanent --add-port=7377/tcp --add-port=8000/tcp &&' \
+        change_firewall "$host" 'firewall-cmd --permanent --add-port=7377/tcp --add-port=8000/tcp &&' \
             'firewall-cmd --permanent --zone=trusted --add-interface=mu-+ --add-interface=muster-+ && firewall-cmd --reload'
         send "$host" "$scratch/muster_${released_version}_amd64.deb" released.deb
         send "$host" "$scratch/box.tar" box.tar

@@ -42,16 +42,16 @@ inside() { nsenter --net="/run/netns/$net" "$@"; }
 choose_system() {
     image=$dir/$1
     packages=systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,openssh-server,sudo
-    packages+=,iproute2,procps,curl,busybox-static${VM_PACKAGES:+,$VM_PACKAGES}
+    packages+=,iproute2,procps,curl,ca-certificates,busybox-static${VM_PACKAGES:+,$VM_PACKAGES}
     case $1 in
         debian12)
             suite=bookworm
             architecture=amd64
-            packages+=,linux-image-amd64,linux-image-6.12-amd64,ca-certificates,iptables,ufw,docker.io,less ;;
+            packages+=,linux-image-amd64,linux-image-6.12-amd64,iptables,ufw,docker.io,less ;;
         debian13)
             suite=trixie
             architecture=amd64
-            packages+=,linux-image-cloud-amd64,tiny-initramfs,linux-sysctl-defaults,ca-certificates
+            packages+=,linux-image-cloud-amd64,tiny-initramfs,linux-sysctl-defaults
             packages+=,iptables,firewalld,docker.io,docker-cli ;;
         debian13-arm64)
             suite=trixie
