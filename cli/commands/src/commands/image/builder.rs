@@ -10,7 +10,7 @@ use std::{
     ffi::OsStr,
     fs::{self, File},
     io,
-    os::unix::ffi::OsStrExt,
+    os::{fd::BorrowedFd, unix::ffi::OsStrExt},
     path::PathBuf,
     process::{ExitStatus, Stdio},
     time::Duration,
@@ -194,14 +194,21 @@ impl ImageBuilder {
 
     /// Has docker's engine push an image under the name `target`, which the image has only meanwhile. The output and
     /// the result are dropped, because the registry knows best what has arrived.
-    pub(crate) async fn push_as(&self, name: &str, target: &str) {
+    ///
+    /// docker inherits the registry's socket as its standard input. If this process is killed, the port stays bound
+    /// while the push continues, so no other user can listen there and receive the layers.
+    pub(crate) async fn push_as(&self, name: &str, target: &str, registry: BorrowedFd<'_>) {
         for args in [
             ["tag", "--", name, target],
             ["push", "--quiet", "--", target],
             ["rmi", "--no-prune", "--", target],
         ] {
+            let Ok(socket) = registry.try_clone_to_owned() else {
+                return;
+            };
             let mut command = self.command(args);
-            drop(command.env_remove("DOCKER_CONTENT_TRUST").output().await);
+            command.stdin(socket).env_remove("DOCKER_CONTENT_TRUST");
+            drop(command.output().await);
         }
     }
 

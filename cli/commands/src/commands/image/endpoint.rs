@@ -19,6 +19,7 @@ use std::{
     io::{self, Read},
     net::Ipv4Addr,
     ops::Range,
+    os::fd::AsFd,
 };
 
 use muster_archive::LocalImage;
@@ -117,7 +118,7 @@ impl<'a> Endpoint<'a> {
 
     async fn receive(&mut self, name: &str, claim: Claim) -> Option<PushedImage> {
         let target = format!("{}/{}:latest", self.address, server::REPOSITORY);
-        let push = self.builder.push_as(name, &target);
+        let push = self.builder.push_as(name, &target, self.listener.as_fd());
         let received = server::serve_during(&self.listener, claim, push).await;
         match PushedImage::read(&received) {
             Ok(image) => Some(image),
