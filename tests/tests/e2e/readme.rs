@@ -63,9 +63,9 @@ const NOT_RUN: &[(&str, &str)] = &[
 const PRELUDE: &str = r#"muster() { "$MUSTER" "$@"; }
 "#;
 
-/// Entry point of all stand-ins. The shop's migration exits. Everything else serves HTTP on ports 80 and 8000.
+/// Entry point of all stand-ins. The shop's migration exits. Everything else serves HTTP on ports 80, 5432 and 8000.
 const STAND_IN: &str = "#!/bin/sh\n[ \"$1\" != python3 ] || exit 0\necho 'no orders' >/tmp/orders\n\
-     httpd -p 8000 -h /tmp\nexec serve\n";
+     httpd -p 5432 -h /tmp\nhttpd -p 8000 -h /tmp\nexec serve\n";
 
 struct ReadmeCommand {
     section: &'static str,
