@@ -71,6 +71,17 @@ impl Contender {
     }
 }
 
+/// A group of rows in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Work {
+    Start,
+    Updates,
+    Outages,
+    Traffic,
+    Writes,
+    Failover,
+}
+
 /// Messages of Docker Engine that show a wait for a registry, a name or an image.
 const WAITS: [&str; 5] = [
     "pulling image failed",
@@ -91,6 +102,9 @@ pub struct CompareOptions {
     /// Measure only these
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Contender>,
+    /// Measure only these rows
+    #[arg(long, value_delimiter = ',', value_enum)]
+    work: Vec<Work>,
     /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
     #[arg(long, value_name = "PATH")]
     muster: Option<PathBuf>,
@@ -137,9 +151,9 @@ pub fn run(options: &CompareOptions) -> Result<()> {
             let name = contender.title();
             println!("round {round} of {}: {name}", options.rounds);
             figures.extend(
-                turn::take(&lab, *contender, &binary, options.swarm_heartbeat).with_context(
-                    || format!("{name} failed; the logs are in {}", logs.display()),
-                )?,
+                turn::take(&lab, *contender, &binary, options).with_context(|| {
+                    format!("{name} failed; the logs are in {}", logs.display())
+                })?,
             );
             for machine in &lab.machines {
                 let path = logs.join(format!("{}-docker.log", machine.name));

@@ -9,10 +9,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use muster_lab::namespace::NetworkNamespace;
 use serde_json::{Value, json};
 
-use super::{Contender, Figure, nomad::NomadCluster};
+use super::{CompareOptions, Contender, Figure, Work, nomad::NomadCluster};
 use crate::lab::{self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registry, until};
 use crate::traffic;
 
@@ -35,7 +36,7 @@ pub(super) fn take(
     lab: &Lab,
     contender: Contender,
     binary: &Path,
-    swarm_heartbeat: u16,
+    options: &CompareOptions,
 ) -> Result<Vec<Figure>> {
     let nomad = contender
         .nomad()
@@ -65,15 +66,23 @@ pub(super) fn take(
         figures: Vec::new(),
         images: images.collect::<Result<_>>()?,
     };
-    turn.form_cluster(swarm_heartbeat)?;
-    turn.rollouts()?;
-    turn.outages()?;
-    // Nomad has no network between hosts.
-    if turn.nomad.is_none() {
-        turn.traffic()?;
+    turn.form_cluster(options.swarm_heartbeat)?;
+    // Each work begins without tasks. Only the last one leaves some behind.
+    for work in Work::value_variants() {
+        if !options.work.is_empty() && !options.work.contains(work) {
+            continue;
+        }
+        match work {
+            Work::Start => turn.many_replicas()?,
+            Work::Updates => turn.updates()?,
+            Work::Outages => turn.outages()?,
+            // Nomad has no network between hosts.
+            Work::Traffic if turn.nomad.is_some() => {}
+            Work::Traffic => turn.traffic()?,
+            Work::Writes => turn.api_calls()?,
+            Work::Failover => turn.power_losses()?,
+        }
     }
-    turn.api_calls()?;
-    turn.power_losses()?;
     lab::each(&lab.machines, lab::Machine::power_off)?;
     Ok(turn.figures)
 }
@@ -210,12 +219,14 @@ impl Turn<'_> {
         lab::shell("sync", &[]).map(drop)
     }
 
-    fn rollouts(&mut self) -> Result<()> {
+    fn many_replicas(&mut self) -> Result<()> {
         let began = Instant::now();
         self.start("many", 100, 1)?;
         self.note_time("create 100 replicas", began);
-        self.remove("many")?;
+        self.remove("many")
+    }
 
+    fn updates(&mut self) -> Result<()> {
         self.create("app", 20, 1)?;
         let began = self.update(2, MONITOR_NANOS)?;
         self.wait("app@2", 20)?;
@@ -230,7 +241,7 @@ impl Turn<'_> {
             self.wait_for_update()?;
             self.note_time("update 20 replicas without a monitor window", began);
         }
-        Ok(())
+        self.remove("app")
     }
 
     /// Returns the time of the request that was accepted. Nomad's window is part of its settings.
@@ -278,8 +289,7 @@ impl Turn<'_> {
             ("a busy worker is cut off for 2 s, replaced", 2, LOAD),
             ("a worker is cut off for 6 s, replaced", 6, "sleep 8"),
         ] {
-            // An update or an outage can leave a host without tasks.
-            self.remove("app")?;
+            // An outage can leave a host without tasks, so each gets a new service.
             self.create("app", 20, 2)?;
             let before = self.tasks();
             ensure!(
@@ -303,8 +313,9 @@ impl Turn<'_> {
                     .filter(|task| !before.contains(task))
                     .count() as f64,
             );
+            self.remove("app")?;
         }
-        self.remove("app")
+        Ok(())
     }
 
     /// Measures TCP between tasks on two hosts. By default, only Muster encrypts.
