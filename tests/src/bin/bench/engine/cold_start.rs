@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::ensure;
-use muster_lab::{machine::Disk, wait};
+use muster_lab::{command::shell, machine::Disk, wait};
 use muster_tests::{
     ledger,
     machines::{self, MachineCluster},
@@ -22,10 +22,15 @@ use crate::spread;
 const POLL_MS: u64 = 10;
 const CONNECT_MAX: Duration = Duration::from_millis(50);
 const RESPONSE_MAX: Duration = Duration::from_secs(20);
+/// The client would otherwise repeat its ARP request only once a second while the host is off.
+const FAST_ARP: &str =
+    "for file in /proc/sys/net/ipv4/neigh/*/retrans_time_ms; do echo 10 >$file; done";
 
+/// The calling thread must be in a network namespace of its own.
 pub(super) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     machines::present().map_err(anyhow::Error::msg)?;
     let cluster = MachineCluster::boot(Path::new(binary), 1, Disk::Directory);
+    shell(FAST_ARP, &[])?;
     ledger::push_busybox(&cluster);
     cluster.sh("muster service create --quiet --name web -p 8080:80 ledger-busybox:1");
     let address = SocketAddr::from((cluster.hosts.address(0), 8080));
