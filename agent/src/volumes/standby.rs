@@ -176,7 +176,7 @@ impl Standbys {
             let volumes = &self.host.volumes;
             for id in volumes.copies.ids() {
                 if !orders::needs_copy(&orders, id) {
-                    volumes.discard_copy(id, has_same_history);
+                    volumes.discard_copy(id, has_same_history, orders.replaced.clone());
                 }
             }
         }

@@ -11,8 +11,8 @@
 //! node may keep or remove an earlier generation independently, and no survey mistakes the copy for data.
 //!
 //! The record is written before the directories and removed after them, so a crash leaves no files without a record.
-//! A copy that is no longer needed is deleted at once only if its primary has just renewed it. Any other may be all
-//! that is left of its volumes, and becomes [removed data](crate::volumes::removed).
+//! A copy that is no longer needed is deleted at once only if its primary has just renewed it, and none of its volumes
+//! has got other data. Any other may be all that is left of them, and becomes [removed data](crate::volumes::removed).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ use muster_types::{
     lock::MutexExt,
     mount::VolumeOptions,
     standby::{StandbyFailure, StandbyOrder},
-    volume::{Claim, FormerOrigin},
+    volume::{Claim, FormerOrigin, Marker},
 };
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -54,15 +54,29 @@ const RECORD: &str = "record.json";
 const MANIFEST: &str = "manifest";
 
 /// Maximum age of a round that shows that the primary still has the data. It allows for a few rounds at the default
-/// interval, and is shorter than it takes a user to notice a loss and give the volume up.
+/// interval.
 const RENEWED_AGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CopyRecord {
     /// In the order of the standby's claims.
     places: Vec<CopyPlace>,
+    /// The data that is copied.
+    #[serde(default)]
+    markers: Vec<Marker>,
     /// The committed round is applied, and claims may have taken some of the trees. No process runs on it again.
     is_promoted: bool,
+}
+
+impl CopyRecord {
+    /// Returns whether a volume has other data now than the copy. `replaced` is that of the leader's orders.
+    fn has_replaced_data(&self, replaced: &[Marker]) -> bool {
+        self.markers.iter().any(|copied| {
+            replaced
+                .iter()
+                .any(|present| present.id == copied.id && present.generation != copied.generation)
+        })
+    }
 }
 
 /// The directory with the copy of one volume.
@@ -394,12 +408,14 @@ impl Volumes {
                 ));
             }
         }
+        let markers = order.claims.iter().map(|claim| claim.marker).collect();
         let created = copies.with_files(id, move |directory| {
             let places = paths.into_iter();
             directory.create(CopyRecord {
                 places: places
                     .map(|(volume, options, path)| CopyPlace::new(volume, options, path))
                     .collect(),
+                markers,
                 is_promoted: false,
             })
         });
@@ -458,25 +474,38 @@ impl Volumes {
 
     /// Begins to remove a copy that no order needs. After a failure, the next daemon tries again. `has_same_history` is
     /// false if the managers may never have known the copy, because they have a restored state or another cluster.
-    pub(super) fn discard_copy(&self, id: StandbyId, has_same_history: bool) {
+    pub(super) fn discard_copy(
+        &self,
+        id: StandbyId,
+        has_same_history: bool,
+        replaced: Vec<Marker>,
+    ) {
         self.copies.ids.locked().remove(&id);
         let volumes = self.clone();
         tokio::spawn(async move {
-            match volumes.remove_copy(id, has_same_history).await {
+            match volumes.remove_copy(id, has_same_history, &replaced).await {
                 Ok(()) => tracing::info!(%id, "removed a standby copy that is no longer needed"),
                 Err(error) => tracing::warn!(%id, %error, "cannot remove a standby copy"),
             }
         });
     }
 
-    async fn remove_copy(&self, id: StandbyId, has_same_history: bool) -> executor::Result<()> {
+    async fn remove_copy(
+        &self,
+        id: StandbyId,
+        has_same_history: bool,
+        replaced: &[Marker],
+    ) -> executor::Result<()> {
         let copies = &self.copies;
         let access = copies.access(id);
         let _in_use = access.in_use.lock().await;
         let record = copies.with_files(id, CopyDirectory::read).await?;
         let record = record.map_err(|error| disk_error(&error))?;
         let is_kept = match copies.inspect(id).await {
-            Ok(Some(round)) => may_be_only_copy(&round, has_same_history),
+            Ok(Some(round)) => {
+                may_be_only_copy(&round, has_same_history)
+                    || record.is_some_and(|record| record.has_replaced_data(replaced))
+            }
             // The claims have usually taken all trees of a promoted copy.
             Ok(None) => record.is_some_and(|record| record.is_promoted),
             Err(failure) => failure != StandbyFailure::DiskMissing,
@@ -549,6 +578,7 @@ mod tests {
         );
         let record = CopyRecord {
             places: vec![place.clone()],
+            markers: vec![claim(1, ExpectedContent::Marked).marker],
             is_promoted: false,
         };
         let record = copies.directory(ID).create(record).unwrap();
@@ -661,6 +691,19 @@ mod tests {
             };
             assert_eq!(may_be_only_copy(&round, has_same_history), is_kept);
         }
+    }
+
+    #[test]
+    fn a_copy_knows_whether_its_data_was_replaced() {
+        let (_scratch, _copies, record) = seeded();
+        let unchanged = claim(1, ExpectedContent::Marked).marker;
+        let reset = claim(2, ExpectedContent::Reset).marker;
+        let of_other_volume = Marker {
+            id: VolumeId::from_bits(2),
+            ..reset
+        };
+        assert!(!record.has_replaced_data(&[unchanged, of_other_volume]));
+        assert!(record.has_replaced_data(&[of_other_volume, reset]));
     }
 
     #[test]

@@ -86,6 +86,7 @@ impl OrderStore {
 fn lasting_part(orders: &StandbyOrders) -> StandbyOrders {
     let mut lasting = orders.clone();
     lasting.kept.clear();
+    lasting.replaced.clear();
     for order in lasting.sends.iter_mut().chain(&mut lasting.receives) {
         order.tasks.clear();
         if matches!(order.step, StandbyStep::LastRound(_)) {

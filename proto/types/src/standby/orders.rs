@@ -15,7 +15,7 @@ use crate::{
     assignment::Assignment,
     id::{NodeId, StandbyId, UploadId},
     version::Version,
-    volume::Claim,
+    volume::{Claim, Marker},
 };
 
 /// All standbys in which a node has a part. The node stores them, and continues without a leader.
@@ -31,6 +31,8 @@ pub struct StandbyOrders {
     pub receives: Vec<StandbyOrder>,
     /// The uploads that a claim of the node has yet to put in place. A promoted copy is among them, and must stay.
     pub kept: BTreeSet<UploadId>,
+    /// The present markers of the volumes that have had other data. A copy of that data may be all that is left of it.
+    pub replaced: Vec<Marker>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,11 +9,11 @@ use muster_types::{
     node::{Availability, Node},
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
-    waiting::{WaitingOn, WaitingReason},
+    waiting::{FilterFailure, VolumeObstacle, WaitingOn, WaitingReason},
 };
 
 use super::hostname;
-use crate::state::State;
+use crate::{state::State, volumes::node_name};
 
 /// `before` is None for a new row, and `after` is None for a removed one. `state` is the state after the
 /// change.
@@ -41,7 +41,7 @@ pub(crate) fn of_task(
         && !waited.is_some_and(|waited| is_same_wait(waited, waiting))
     {
         let mut waits = event(state, task, Action::Wait);
-        waits.details = waiting.to_string();
+        waits.details = describe_wait(state, waiting);
         events.push(waits);
     }
     let is_stop_requested = |task: &Task| task.desired > DesiredState::Running;
@@ -54,6 +54,33 @@ pub(crate) fn of_task(
     if before.map(|before| before.status.state) != Some(task.status.state) {
         events.extend(entered(state, task));
     }
+}
+
+/// The usual advice for lost data is a restore or a reset, which would lose more than a standby copy. Only the leader
+/// knows whether that copy is usable, so the event leaves the advice to `muster status`.
+fn describe_wait(state: &State, waiting: &WaitingOn) -> String {
+    if let WaitingOn::Volume { name, obstacle } = waiting
+        && is_data_lost(obstacle)
+        && let Some(standby) = state.standbys().of_volume(name)
+    {
+        return format!(
+            "{}; it has a standby on node {}, and `muster status` shows the next step",
+            obstacle.fault(name),
+            node_name(state, standby.node)
+        );
+    }
+    waiting.to_string()
+}
+
+fn is_data_lost(obstacle: &VolumeObstacle) -> bool {
+    matches!(
+        obstacle,
+        VolumeObstacle::Node {
+            rejection: FilterFailure::NodeDown,
+            ..
+        } | VolumeObstacle::NodeRemoved { .. }
+            | VolumeObstacle::Missing { .. }
+    )
 }
 
 fn is_same_wait(before: &WaitingOn, after: &WaitingOn) -> bool {

@@ -57,6 +57,9 @@ pub fn of_node(state: &State, node: NodeId) -> Option<StandbyOrders> {
         {
             orders.kept.insert(upload);
         }
+        if volume.generation > 1 {
+            orders.replaced.push(volume.marker());
+        }
     }
     Some(orders)
 }

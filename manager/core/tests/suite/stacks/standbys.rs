@@ -501,6 +501,49 @@ fn a_primary_that_has_lost_its_data_keeps_its_copy_for_a_promotion() {
 }
 
 #[test]
+fn the_node_with_the_copy_learns_that_a_lost_volume_was_reset() {
+    let (mut cluster, standby) = shop(MANUAL);
+    cluster.commit(Command::Volumes(VolumeCommand::Report {
+        node: standby.primary,
+        changes: vec![("data".to_owned(), None)],
+    }));
+    cluster.commit(Command::Volumes(VolumeCommand::Replace {
+        id: cluster.volume("data").id,
+        name: "data".to_owned(),
+        node: Some(standby.primary),
+        content: ExpectedContent::Reset,
+    }));
+    let orders = standby_orders::of_node(&cluster.world.state, standby.node).expect("orders");
+    let present = cluster.volume("data").marker();
+    assert_eq!(orders.replaced, [present]);
+    assert_eq!(present.id, standby.volumes["data"].id);
+    assert_ne!(present.generation, standby.volumes["data"].generation);
+}
+
+#[test]
+fn events_advise_no_restore_of_a_volume_with_a_copy() {
+    let (mut cluster, standby) = shop(MANUAL);
+    cluster.cut_power(standby.primary);
+    cluster.run(10);
+    let details: Vec<&str> = cluster
+        .world
+        .events
+        .iter()
+        .map(|event| event.details.as_str())
+        .collect();
+    assert!(
+        details
+            .iter()
+            .any(|text| text.contains("has a standby on node")),
+        "{details:?}"
+    );
+    assert!(
+        !details.iter().any(|text| text.contains("volume restore")),
+        "{details:?}"
+    );
+}
+
+#[test]
 fn a_drain_that_keeps_volumes_prevents_a_failover() {
     let (mut cluster, standby) = shop(AUTOMATIC);
     cluster.drain(standby.primary, true);
