@@ -15,6 +15,7 @@ use muster_types::{
     network::Subnet,
     node::Role,
     registry::Registry,
+    show,
     version::{Revision, Term, Version},
 };
 use serde::{Deserialize, Serialize};
@@ -228,8 +229,8 @@ pub enum Rejection {
     )]
     NetworkInUse { network: String, service: String },
     #[error(
-        "{tasks} tasks in network {network} have not stopped yet; try again in a moment, and see \
-         `muster node ls` if it lasts"
+        "network {network} waits for {} to stop; try again in a moment, and see `muster node ls` if it lasts",
+        show::counted(*.tasks, "task")
     )]
     NetworkHasTasks { network: String, tasks: usize },
     #[error(

@@ -308,7 +308,7 @@ impl Problem {
             Cause::BackupMissing => Step::run("add one with", muster("backup-store add NAME URL"))
                 .or(self.without_backups())
                 .or(Step::run(
-                    "for all volumes",
+                    "make all backups optional with",
                     muster("cluster update --backups optional"),
                 )),
             Cause::BackupAnnounced { store, .. } => {
@@ -549,10 +549,10 @@ impl Problem {
         match self.stack.as_deref() {
             Some(stack) if name_in_file(stack, volume) != volume => {
                 let key = format!("volumes.{}.x-muster.backup", name_in_file(stack, volume));
-                Step::edit("to do without, set", stack, key).note("to none")
+                Step::edit("decline its backups by setting", stack, key).note("to none")
             }
             Some(_) | None => Step::run(
-                "to do without, run",
+                "decline its backups with",
                 muster("volume update --backup-schedule none").arg(volume),
             ),
         }
@@ -622,4 +622,20 @@ fn freeing(port: &ClosedPort, nodes: &[String]) -> NextStep {
         .arg(format!("sport = :{}", port.port));
     Step::read("find that process with", sockets.on_node(node))
         .then(Step::outside("free the port there"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_way_out_of_a_missing_backup_is_one_clause() {
+        let problem = Problem::new(SubjectKind::Volume, "db", Cause::BackupMissing);
+        assert_eq!(
+            problem.next_step().to_string(),
+            "add one with `muster backup-store add NAME URL`, decline its backups with \
+             `muster volume update --backup-schedule none db`, or make all backups optional with \
+             `muster cluster update --backups optional`"
+        );
+    }
 }
