@@ -12,7 +12,7 @@ from selenium.webdriver.chrome.service import Service
 
 DEADLINE_SECONDS = 120
 PHONE_WIDTH, PHONE_HEIGHT = 390, 844
-HIDDEN = """[...document.querySelectorAll("main :is(td, dd, button, input, figure small), aside a")]
+HIDDEN = """[...document.querySelectorAll("main :is(td, dd, button, input, figcaption, figure small), aside a")]
     .filter((one) => one.getBoundingClientRect().right > innerWidth || one.scrollWidth > one.offsetWidth + 1)
     .map((one) => one.outerHTML)"""
 os.environ.setdefault("MUSTER_HOST", os.environ["SOCKET0"])

@@ -105,7 +105,7 @@ fn standby_state(volume: &v1::Volume) -> (Tone, String) {
     };
     let tone = if status.is_promoting {
         Tone::Busy
-    } else if status.is_behind || !status.failure.is_empty() {
+    } else if status.is_behind || !status.failure.is_empty() || is_node_lost(volume) {
         Tone::Bad
     } else if status.age_ms.is_none() {
         Tone::Busy
@@ -367,7 +367,7 @@ fn volume_facts(
         ("Lost period", lost_period),
         ("Last backup", parts::status(backup_state(view, volume))),
         (
-            "Next backup",
+            next_backup_label(backup_status),
             backup_status.next_at.map(parts::time).unwrap_or_default(),
         ),
         ("Verified", parts::status(verification_state(view, volume))),
@@ -376,6 +376,15 @@ fn volume_facts(
         ("Method", html! { (backup_status.method) }),
         ("Keeps", html! { (backup_status.keep) }),
     ])
+}
+
+/// The first default backup does not wait for the time of its schedule.
+fn next_backup_label(backup_status: &v1::BackupStatus) -> &'static str {
+    if backup_status.succeeded_at.is_none() && !backup_status.default_store.is_empty() {
+        "First backup"
+    } else {
+        "Next backup"
+    }
 }
 
 /// Renders the backups that the volume's store has.
@@ -450,4 +459,35 @@ fn backup_row<'a>(
         check,
         action,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_young_copy_of_a_lost_volume_is_not_good() {
+        let mut volume = v1::Volume {
+            standby: Some(v1::StandbyStatus {
+                age_ms: Some(5_000),
+                ..v1::StandbyStatus::default()
+            }),
+            ..v1::Volume::default()
+        };
+        volume.set_state(State::InUse);
+        assert_eq!(standby_state(&volume).0, Tone::Good);
+        volume.set_state(State::NodeDown);
+        assert_eq!(standby_state(&volume).0, Tone::Bad);
+    }
+
+    #[test]
+    fn the_first_default_backup_is_not_shown_as_one_of_the_schedule() {
+        let mut status = v1::BackupStatus {
+            default_store: "offsite".to_owned(),
+            ..v1::BackupStatus::default()
+        };
+        assert_eq!(next_backup_label(&status), "First backup");
+        status.succeeded_at = Some(1);
+        assert_eq!(next_backup_label(&status), "Next backup");
+    }
 }
