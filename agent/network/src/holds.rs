@@ -2,11 +2,16 @@
 //!
 //! The managers say that a service awaits a successor. This process counts the time itself, so the wait also ends
 //! without the managers and without the daemon. A hold continues after the successor has become ready, because a task
-//! without a health check is ready before it listens.
+//! without a health check is ready before it listens. It also continues while a successor with a primary check runs,
+//! and no task is the primary yet.
 
 use std::{collections::BTreeMap, future::pending, time::Duration};
 
-use muster_types::id::{NetworkId, ServiceId};
+use muster_types::{
+    id::{NetworkId, ServiceId},
+    members::MemberRole,
+    network::NetworkService,
+};
 use tokio::time::{Instant, sleep_until};
 
 use crate::View;
@@ -24,8 +29,41 @@ pub(crate) struct Holds {
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     expires_at: Instant,
-    /// The managers still await the successor. Such a hold is kept after its expiry, so it does not begin again.
-    is_requested: bool,
+    stage: HoldStage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HoldStage {
+    /// The managers await the successor. Such a hold is kept after its expiry, so it does not begin again.
+    Requested,
+    /// The successor runs, but no task has passed the primary check since the request.
+    AwaitsPrimary,
+    /// A task gets the connections. Its loss ends the hold.
+    Serving,
+}
+
+impl Hold {
+    /// Returns the service's hold at this time. `known` is its hold in the previous view.
+    fn next(known: Option<Self>, service: &NetworkService, now: Instant) -> Option<Self> {
+        if service.awaits_successor {
+            let continued = known.filter(|hold| hold.stage == HoldStage::Requested);
+            return continued.or(Some(Self {
+                expires_at: now + HOLD_MAX,
+                stage: HoldStage::Requested,
+            }));
+        }
+        let hold = known.filter(|hold| hold.expires_at > now)?;
+        let mut roles = service.tasks.iter().filter_map(|task| task.role);
+        let has_standby = roles.any(|role| role == MemberRole::Standby);
+        let stage = if service.tasks.iter().any(|task| task.is_ready) {
+            HoldStage::Serving
+        } else if has_standby && hold.stage != HoldStage::Serving {
+            HoldStage::AwaitsPrimary
+        } else {
+            return None;
+        };
+        Some(Self { stage, ..hold })
+    }
 }
 
 impl Holds {
@@ -34,24 +72,9 @@ impl Holds {
         let before = std::mem::take(&mut self.services);
         for service in &mut view.services {
             let key = (service.network_id, service.service_id);
-            let is_requested = service.awaits_successor;
-            let known = before.get(&key);
-            let expires_at = if is_requested {
-                let continued = known.filter(|hold| hold.is_requested);
-                Some(continued.map_or(now + HOLD_MAX, |hold| hold.expires_at))
-            } else {
-                known
-                    .map(|hold| hold.expires_at)
-                    .filter(|at| *at > now && service.tasks.iter().any(|task| task.is_ready))
-            };
-            service.awaits_successor = expires_at.is_some_and(|at| at > now);
-            if let Some(expires_at) = expires_at {
-                let hold = Hold {
-                    expires_at,
-                    is_requested,
-                };
-                self.services.insert(key, hold);
-            }
+            let hold = Hold::next(before.get(&key).copied(), service, now);
+            service.awaits_successor = hold.is_some_and(|hold| hold.expires_at > now);
+            self.services.extend(hold.map(|hold| (key, hold)));
         }
         let expiries = self.services.values().map(|hold| hold.expires_at);
         self.next_expiry = expiries.filter(|at| *at > now).min();
@@ -76,6 +99,7 @@ mod tests {
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Phase {
         Replacing,
+        Standby,
         Ready,
         Lost,
     }
@@ -89,6 +113,7 @@ mod tests {
             let mut service = fixture::service(1, &["db"], Some("10.1.0.2"), &["10.1.0.3"]);
             service.awaits_successor = phase == Phase::Replacing;
             service.tasks[0].is_ready = phase == Phase::Ready;
+            service.tasks[0].role = (phase == Phase::Standby).then_some(MemberRole::Standby);
             let mut view = View::empty(NodeId::from_bits(1));
             view.services.push(service);
             holds.apply(&mut view, start + Duration::from_secs(second));
@@ -125,6 +150,18 @@ mod tests {
             (3, Phase::Ready),
         ];
         assert_eq!(waits(&views), [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_hold_lasts_until_there_is_a_primary_but_not_through_its_loss() {
+        let views = [
+            (0, Phase::Replacing),
+            (1, Phase::Standby),
+            (2, Phase::Standby),
+            (3, Phase::Ready),
+            (4, Phase::Standby),
+        ];
+        assert_eq!(waits(&views), [true, true, true, true, false]);
     }
 
     #[test]
