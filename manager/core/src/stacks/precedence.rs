@@ -90,7 +90,7 @@ fn clearance(view: &StepView<'_>, next: &DeploymentStep, earlier: &DeploymentSte
         return Clearance::Withheld;
     };
     if dependant.depends_on.contains(&earlier.name)
-        && has_check(service, dependant)
+        && (has_check(service, dependant) || hands_over_at_start(view.stack, service, dependant))
         && is_undone_after_failure(view, service)
         && is_ready(view, service)
     {
@@ -100,8 +100,7 @@ fn clearance(view: &StepView<'_>, next: &DeploymentStep, earlier: &DeploymentSte
     }
 }
 
-/// Returns whether a check decides when the service's tasks are ready. Without one, the monitor window is all the time
-/// that the service has to start before its dependants do.
+/// Returns whether a check decides when the service's tasks are ready.
 ///
 /// Managers do not know the check of an image. But a project can wait for `service_healthy` only if there is a check.
 fn has_check(service: &Service, dependant: &ReleaseService) -> bool {
@@ -111,6 +110,18 @@ fn has_check(service: &Service, dependant: &ReleaseService) -> bool {
     matches!(container.health, HealthPolicy::Check(_))
         || container.checks.ready.is_some()
         || awaits_health
+}
+
+/// Returns whether an update gives the service's clients to each new task as soon as it runs, and the dependant
+/// declares that it needs no more than that.
+///
+/// For a service that is new or has data to open, the monitor window is its only time to start before its dependants.
+fn hands_over_at_start(stack: &Stack, service: &Service, dependant: &ReleaseService) -> bool {
+    let rollout = service.rollout.as_deref();
+    rollout.is_some_and(|rollout| rollout.state == RolloutState::Updating)
+        && service.template.stop_first_cause().is_none()
+        && dependant.only_started.contains(&service.spec.name)
+        && !peers::is_first_start(stack)
 }
 
 /// Returns whether a late failure of the service would roll its dependants back too. The service returns to its

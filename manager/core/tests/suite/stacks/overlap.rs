@@ -87,18 +87,23 @@ fn what_no_rollback_would_undo_waits_for_the_window() {
 }
 
 #[test]
-fn a_dependency_without_a_check_has_its_window_to_start() {
-    for (condition, starts_early) in [("started", false), ("after", true)] {
+fn a_dependency_without_a_check_has_its_window_to_start_only_if_it_has_data() {
+    for (data, condition, starts_early) in [
+        ("", "started", true),
+        ("pinned=data", "started", false),
+        ("pinned=data", "after", true),
+    ] {
         let file = |image: &str| {
             StackFile::new(&[
-                &format!("api lenient=1 image={image} monitor=30s"),
+                &format!("api lenient=1 image={image} monitor=30s {data}"),
                 &format!("web lenient=1 image={image} {condition}=api"),
             ])
         };
         let mut world = StackWorld::new();
         world.deploy(&file("v1"));
         begin(&mut world, &file("v2"));
-        assert_eq!(world.image_of("web") == "v2", starts_early, "{condition}");
+        let has_started = world.image_of("web") == "v2";
+        assert_eq!(has_started, starts_early, "{data} {condition}");
     }
 }
 
