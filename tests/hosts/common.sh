@@ -112,8 +112,9 @@ unpack_released() {
     [ "$released_version" = 0.3.0 ] || fail "$released is not version 0.3.0; name the binary of that release"
 }
 
-# Packages the released version into `scratch`, with the units and scripts of its own commit.
+# Packages the released version into `scratch`, with the units and scripts of its own commit. Sets `released_version`.
 package_released() {
+    unpack_released
     git -C "$repository" archive --prefix=source/ e84df643 deploy docs LICENSE README.md | tar -x -C "$scratch"
     DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
 }

@@ -167,7 +167,6 @@ step_install() {
 
 step_upgrade() {
     local before
-    unpack_released
     install_released
     create_host1
     await "the released version serves" responds 1
