@@ -8,6 +8,8 @@ use muster_tests::{
 
 /// Serves the container's host name, after a time in which nothing listens.
 const SERVER: &str = "echo $$ >/tmp/pid; sleep 2; exec serve";
+/// Succeeds once the client has been refused repeatedly.
+const IS_REFUSED: &str = "[ $(grep -c 'Connection refused' /tmp/errors) -ge 20 ]";
 
 /// Creates a server on any host but the first, and waits until it listens.
 fn create_server(lab: &BusyboxCluster, flags: &str) {
@@ -86,20 +88,44 @@ fn connections_are_refused_after_a_task_is_killed_or_its_host_is_lost() {
     wait_for_refusal(&lab);
 }
 
+#[muster_lab::test(full(embedded))]
+fn a_hold_expires_without_the_daemon_and_the_managers() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    lab.muster("network create app");
+    create_server(&lab, "--update-order stop-first");
+    create_client(&lab);
+
+    // Nothing listens at this port, so the successor never becomes ready.
+    lab.muster("service update --detach --health-tcp 81 --health-start-period 10m server");
+    wait::until("the hold to begin", || held_addresses(&lab).ok_or("none"));
+    lab.cluster[0].kill();
+    wait::until("the hold to expire", || {
+        held_addresses(&lab).map_or(Ok(()), Err)
+    });
+    lab.cluster[0].restart();
+    lab.until_shell("client", IS_REFUSED);
+}
+
+/// Returns the addresses for which the client's host holds connections, as nft lists them.
+fn held_addresses(lab: &BusyboxCluster) -> Option<String> {
+    let listed = lab
+        .hosts
+        .command(0, "nft")
+        .args(["list", "ruleset"])
+        .output();
+    let rules = String::from_utf8(listed.expect("nft runs").stdout).expect("text");
+    let (_, rest) = rules.split_once("set held {").expect("the set exists");
+    let (held, _) = rest.split_once('}').expect("the set ends");
+    let (_, addresses) = held.split_once("elements")?;
+    Some(addresses.to_owned())
+}
+
 /// Waits until the client is refused repeatedly, and checks that its host holds no connection meanwhile.
 fn wait_for_refusal(lab: &BusyboxCluster) {
-    let is_refused = "[ $(grep -c 'Connection refused' /tmp/errors) -ge 20 ]";
     wait::until("the client to be refused", || {
-        let listed = lab
-            .hosts
-            .command(0, "nft")
-            .args(["list", "ruleset"])
-            .output();
-        let rules = String::from_utf8(listed.expect("nft runs").stdout).expect("text");
-        let (_, rest) = rules.split_once("set held {").expect("the set exists");
-        let (held, _) = rest.split_once('}').expect("the set ends");
-        assert!(!held.contains("elements"), "{rules}");
-        let printed = lab.try_shell("client", is_refused);
+        assert_eq!(held_addresses(lab), None);
+        let printed = lab.try_shell("client", IS_REFUSED);
         if printed.status.success() {
             Ok(())
         } else {
