@@ -249,6 +249,10 @@ fn an_edit_moves_no_layer_of_the_base() {
         );
         let calls = laptop.ok("cat calls");
         assert!(!calls.contains("save"), "{calls}");
+        for call in ["build", "tag"] {
+            let count = calls.lines().filter(|line| *line == call).count();
+            assert_eq!(count, 1, "{calls}");
+        }
         assert!(calls.contains("0 200\n65534 000"), "{calls}");
         assert!(calls.contains("holds the port"), "{calls}");
         for name in ["shop_api", "shop_web"] {
@@ -256,18 +260,36 @@ fn an_edit_moves_no_layer_of_the_base() {
             assert_eq!(served, edit.to_string());
         }
     }
-    assert!(!run("docker image ls --digests").contains("muster-build"));
+    laptop.until(&format!("{DOCKER}; {HAS_NO_PUSH_TAG}"));
+
+    // The command is killed while the image has the endpoint's name.
+    run(KILLING_DOCKER);
+    let said = run("echo 4 >site/edit; admin stack build -c compose.yml shop || cat images");
+    assert!(said.contains("muster-build"), "{said}");
+    laptop.until(&format!("{DOCKER}; {HAS_NO_PUSH_TAG}"));
 }
+
+const HAS_NO_PUSH_TAG: &str =
+    "images=$(docker image ls --digests); [[ $images != *muster-build* ]]";
+/// In place of a push, lists the images in the file `images`, and kills the command.
+const KILLING_DOCKER: &str = r#"rm docker; cat >docker.new <<END
+#!/bin/bash
+[ \$1 != push ] || { $(command -v docker) image ls >$HOME/images; kill -KILL \$PPID; exit; }
+exec $(command -v docker) "\$@"
+END
+mv docker.new docker; chmod +x docker"#;
+
+/// The commands differ, and the images do not.
+const TWO_BUILDS: &str = "services:
+  api: {build: app}
+  web: {build: {context: app, dockerfile: Dockerfile}, depends_on: [api]}
+";
 
 #[muster_lab::test(full(docker))]
 fn an_engine_on_another_host_exports_an_id_once_and_pushes_nothing() {
     require!(busybox::present());
     let laptop = laptop(1);
-    let service = "{build: app, deploy: {update_config: {monitor: 1s}}}";
-    laptop.write(
-        "compose.yml",
-        &format!("services: {{api: {service}, web: {service}}}"),
-    );
+    laptop.write("compose.yml", TWO_BUILDS);
     // Both builds then come from the cache, so they have one id with every builder.
     laptop.ok(&format!(
         "{DOCKER}; echo 1 >app/version; docker build -q app"
@@ -285,6 +307,7 @@ fn an_engine_on_another_host_exports_an_id_once_and_pushes_nothing() {
 /// A builder like buildx. Each build waits until the other one has started, and then fails.
 const MEETING_DOCKER: &str = r#"#!/bin/bash
 [ "$2" != --help ] || { echo --load; exit; }
+[ "$1" = build ] || exit 1
 touch $3.started
 for _ in {1..600}; do
     [ -e shop_api.started -a -e shop_web.started ] && { echo "met the other build" >&2; break; }
@@ -297,10 +320,7 @@ exit 1
 fn builds_run_together_and_their_lines_name_the_image() {
     require!(busybox::present());
     let laptop = laptop(1);
-    laptop.write(
-        "compose.yml",
-        "services: {api: {build: app}, web: {build: app, depends_on: [api]}}",
-    );
+    laptop.write("compose.yml", TWO_BUILDS);
     laptop.write("docker", MEETING_DOCKER);
     let said = laptop.fails(
         &format!("{DOCKER}; chmod +x docker; admin stack build -c compose.yml shop"),

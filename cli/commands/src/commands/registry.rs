@@ -1,7 +1,7 @@
 //! `muster registry …`: registry credentials, which the cluster keeps for its nodes.
 
 pub mod auth_flag;
-mod docker_config;
+pub(super) mod docker_config;
 pub mod login;
 pub mod logout;
 pub mod ls;

@@ -3,8 +3,8 @@
 //! `image push`, the builds of a stack, and [`super::share`] call this module. It hides the differences between the
 //! three programs, and knows nothing about the cluster.
 //!
-//! The programs run without a shell and without standard input, and are killed if their future is dropped. Their output
-//! never reaches this command's standard output. The value of a build secret is never part of a command line.
+//! No shell interprets their arguments. The programs read no input, and are killed if their future is dropped. Their
+//! output never reaches this command's standard output. The value of a build secret is never part of a command line.
 
 use std::{
     ffi::OsStr,
@@ -21,13 +21,15 @@ use muster_compose::{build::BuildCommand, stack::ContentSource};
 use muster_types::rfc3339::UtcTime;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
-    process::Command,
+    process::{Child, Command},
     sync::mpsc,
     time::timeout,
 };
 
 use crate::{
-    commands::dial_stdio::is_other_program, environment::CommandEnvironment, error::Error,
+    commands::{dial_stdio::is_other_program, registry::docker_config::may_select_builder},
+    environment::CommandEnvironment,
+    error::Error,
 };
 
 /// Maximum time for a query to a builder. An engine that hangs must not block a deployment.
@@ -36,6 +38,8 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 const ENABLE_BUILDKIT: (&str, &str) = ("DOCKER_BUILDKIT", "1");
 /// Maximum length of a line of a build's output. A longer one is split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
+/// Waits for the end of its input, and then runs its arguments. Its standard output stays open as descriptor 3.
+const RUN_AFTER_INPUT: &str = r#"read -r line; exec "$@" 3>&1 >/dev/null"#;
 /// The supported programs, in the order of preference.
 const PROGRAMS: [&str; 3] = ["docker", "podman", "buildah"];
 
@@ -192,24 +196,38 @@ impl ImageBuilder {
         drop(timeout(INSPECT_TIMEOUT, command.output()).await);
     }
 
-    /// Has docker's engine push an image under the name `target`, which the image has only meanwhile. The output and
-    /// the result are dropped, because the registry knows best what has arrived.
+    /// Gives an image of docker the further name `target`. Returns whether that has succeeded.
+    pub(crate) async fn tag(&self, name: &str, target: &str) -> bool {
+        let mut command = self.command(["tag", "--", name, target]);
+        let output = timeout(INSPECT_TIMEOUT, command.output()).await;
+        matches!(output, Ok(Ok(output)) if output.status.success())
+    }
+
+    /// Starts a process that removes the name `target` once the result is dropped, or this process exits in any way.
+    ///
+    /// It keeps the registry's socket open, so no other command uses the same address and name before the removal.
+    pub(crate) fn untag_later(&self, target: &str, registry: BorrowedFd<'_>) -> io::Result<Child> {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", RUN_AFTER_INPUT, "sh"]).arg(&self.path);
+        command.args(["rmi", "--no-prune", "--", target]);
+        command.stdin(Stdio::piped()).stderr(Stdio::null());
+        command.stdout(registry.try_clone_to_owned()?);
+        // Ctrl-C stops the whole process group of this command.
+        command.process_group(0).spawn()
+    }
+
+    /// Has docker's engine push the image with the name `target`. The output and the result are dropped, because the
+    /// registry knows best what has arrived.
     ///
     /// docker inherits the registry's socket as its standard input. If this process is killed, the port stays bound
     /// while the push continues, so no other user can listen there and receive the layers.
-    pub(crate) async fn push_as(&self, name: &str, target: &str, registry: BorrowedFd<'_>) {
-        for args in [
-            ["tag", "--", name, target],
-            ["push", "--quiet", "--", target],
-            ["rmi", "--no-prune", "--", target],
-        ] {
-            let Ok(socket) = registry.try_clone_to_owned() else {
-                return;
-            };
-            let mut command = self.command(args);
-            command.stdin(socket).env_remove("DOCKER_CONTENT_TRUST");
-            drop(command.output().await);
-        }
+    pub(crate) async fn push(&self, target: &str, registry: BorrowedFd<'_>) {
+        let Ok(socket) = registry.try_clone_to_owned() else {
+            return;
+        };
+        let mut command = self.command(["push", "--quiet", "--", target]);
+        command.stdin(socket).env_remove("DOCKER_CONTENT_TRUST");
+        drop(command.output().await);
     }
 
     /// Exports the image with this name from the builder, and adds it to `image`.
@@ -260,15 +278,20 @@ impl ImageBuilder {
         self.name == "docker" && self.has_load_flag(false).await
     }
 
-    /// Builds the image and returns one of its [`LocalImage::ids`]. Without a `platform`, it builds for this machine.
+    /// Builds one image under all `names`, and returns one of its [`LocalImage::ids`]. Without a `platform`, it builds
+    /// for this machine.
     pub(crate) async fn build(
         &self,
-        name: &str,
+        names: &[String],
         build: &BuildCommand,
         platform: Option<&str>,
         output: BuildOutput<'_>,
+        environment: &dyn CommandEnvironment,
     ) -> io::Result<String> {
-        let mut command = self.command(["build", "--tag", name]);
+        let mut command = self.command(["build"]);
+        for name in names {
+            command.arg("--tag").arg(name);
+        }
         let directory = tempfile::tempdir()?;
         // An attestation contains the time of its build, so two builds of the same content would differ.
         command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
@@ -280,9 +303,12 @@ impl ImageBuilder {
         if self.name == "docker" {
             let needs_buildkit = needs_buildkit(build);
             command.envs(needs_buildkit.then_some(ENABLE_BUILDKIT));
-            // Builds run together only with buildx, and the query would start it once more.
+            // The query starts buildx, which takes about as long as a small build. Builds run together only with
+            // buildx, and the engine's own builder needs no flag.
             let is_buildx = matches!(output, BuildOutput::Lines(_));
-            if is_buildx || self.has_load_flag(needs_buildkit).await {
+            if is_buildx
+                || (may_select_builder(environment) && self.has_load_flag(needs_buildkit).await)
+            {
                 command.arg("--load");
             }
         } else {
@@ -299,7 +325,7 @@ impl ImageBuilder {
         command.arg("--").arg(&build.context);
         match output {
             BuildOutput::Direct => self.run(command).await?,
-            BuildOutput::Lines(lines) => self.run_prefixed(command, name, lines).await?,
+            BuildOutput::Lines(lines) => self.run_prefixed(command, &names[0], lines).await?,
         }
         let id = fs::read_to_string(id_file)
             .map_err(|_| io::Error::other(format!("{} has named no image", self.name)))?;

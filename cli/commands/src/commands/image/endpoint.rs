@@ -26,7 +26,7 @@ use muster_archive::LocalImage;
 use muster_proto::digest::digest_of;
 use muster_types::{cluster_image::ImageVariant, placement::Platform};
 use serde::Deserialize;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, process::Child};
 
 use self::server::{Claim, Received};
 use super::builder::ImageBuilder;
@@ -42,8 +42,12 @@ const CONFIG_BYTES_MAX: u64 = 8 << 20;
 pub(crate) struct Endpoint<'a> {
     builder: &'a ImageBuilder,
     listener: TcpListener,
-    /// `127.0.0.1:PORT`.
-    address: String,
+    /// The name under which the engine pushes. It begins with `127.0.0.1:PORT`.
+    target: String,
+    /// The id of the image that has this name.
+    tagged_id: Option<String>,
+    /// The process that removes the name when the endpoint is dropped. It starts before the first image gets the name.
+    remover: Option<Child>,
 }
 
 /// An image for one platform, as a push has delivered it.
@@ -96,12 +100,15 @@ impl<'a> Endpoint<'a> {
         received.search.contains(&word).then_some(Self {
             builder,
             listener,
-            address,
+            target: format!("{address}/{}:latest", server::REPOSITORY),
+            tagged_id: None,
+            remover: None,
         })
     }
 
     /// Returns the image with this name and as few of its layers as the engine allows. `id` is the id of its build.
     pub(crate) async fn describe(&mut self, name: &str, id: &str) -> Option<PushedImage> {
+        self.tag(name, id).await?;
         let config = id.to_owned();
         self.receive(name, Claim::AllLayers { config }).await
     }
@@ -113,12 +120,27 @@ impl<'a> Endpoint<'a> {
         described: &PushedImage,
         wanted: &[String],
     ) -> Option<PushedImage> {
+        let image = &described.image;
+        let tagged_id = self.tagged_id.as_ref();
+        if tagged_id.is_none_or(|id| !image.ids.contains(id)) {
+            self.tag(name, &image.variants[0].config).await?;
+        }
         self.receive(name, described.claim_without(wanted)).await
     }
 
-    async fn receive(&mut self, name: &str, claim: Claim) -> Option<PushedImage> {
-        let target = format!("{}/{}:latest", self.address, server::REPOSITORY);
-        let push = self.builder.push_as(name, &target, self.listener.as_fd());
+    /// Makes the image with this name and id the one that the engine pushes.
+    async fn tag(&mut self, name: &str, id: &str) -> Option<()> {
+        if self.remover.is_none() {
+            let socket = self.listener.as_fd();
+            self.remover = Some(self.builder.untag_later(&self.target, socket).ok()?);
+        }
+        let is_tagged = self.builder.tag(name, &self.target).await;
+        self.tagged_id = is_tagged.then(|| id.to_owned());
+        is_tagged.then_some(())
+    }
+
+    async fn receive(&self, name: &str, claim: Claim) -> Option<PushedImage> {
+        let push = self.builder.push(&self.target, self.listener.as_fd());
         let received = server::serve_during(&self.listener, claim, push).await;
         match PushedImage::read(&received) {
             Ok(image) => Some(image),
@@ -290,6 +312,14 @@ mod tests {
             Read::read_to_string(&mut layer, &mut content).unwrap();
             assert_eq!(content, "edit.gz");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_push_that_hangs_is_given_up() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let claim = Claim::Only(BTreeSet::new());
+        let received = server::serve_during(&listener, claim, std::future::pending()).await;
+        assert!(PushedImage::read(&received).is_err());
     }
 
     #[tokio::test]

@@ -4,6 +4,8 @@
 //! Finds the same credentials as docker itself. The variable `DOCKER_AUTH_CONFIG` comes first,
 //! which CI systems set. A registry can have its own helper. All others use the default helper.
 //! Without one, their credentials are in the file.
+//!
+//! The same file can select the builder of `docker build`.
 
 use std::{collections::BTreeMap, io, path::PathBuf};
 
@@ -55,6 +57,7 @@ struct File {
     default_helper: String,
     #[serde(rename = "credHelpers")]
     helpers: BTreeMap<String, String>,
+    aliases: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -74,6 +77,18 @@ struct HelperCredentials {
     #[serde(default)]
     username: String,
     secret: String,
+}
+
+/// Returns whether `docker build` may use another builder than that of its engine.
+///
+/// It ignores `docker buildx use`, unless `docker buildx install` has set an alias (docker `cmd/docker/builder.go`).
+pub(in crate::commands) fn may_select_builder(environment: &dyn CommandEnvironment) -> bool {
+    let Ok(config) = DockerConfig::read(environment) else {
+        return true;
+    };
+    let aliases = config.file.and_then(|file| file.aliases);
+    environment.variable("BUILDX_BUILDER").is_some()
+        || aliases.is_some_and(|aliases| aliases.contains_key("builder"))
 }
 
 impl DockerConfig {
@@ -247,6 +262,20 @@ fn query_helper(
 mod tests {
     use super::*;
     use crate::testing::FakeEnvironment;
+
+    #[test]
+    fn only_a_variable_or_an_alias_selects_a_builder() {
+        let environment = || FakeEnvironment::default().variable("DOCKER_CONFIG", "/etc/docker-ci");
+        let file = |content: &str| environment().file("/etc/docker-ci/config.json", content);
+        assert!(!may_select_builder(&environment()));
+        assert!(!may_select_builder(&file("{}")));
+        assert!(may_select_builder(&file(
+            r#"{"aliases": {"builder": "buildx"}}"#
+        )));
+        assert!(may_select_builder(
+            &environment().variable("BUILDX_BUILDER", "ci")
+        ));
+    }
 
     #[test]
     fn credentials_from_the_variable_come_first() {

@@ -2,7 +2,7 @@
 //!
 //! Builds run on this machine, and never on the nodes. No image is pushed unless all builds have succeeded, and an
 //! image that the cluster has already is not pushed again. Builds that need no image of each other run together, if the
-//! builder allows that.
+//! builder allows that. Images with the same build command are built once.
 //!
 //! An image has one *variant* for each platform. The cluster identifies a variant by its *config digest*, the digest of
 //! its configuration. Two images are equal if they have the same config digests.
@@ -10,7 +10,11 @@
 mod cache;
 mod images;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    future::pending,
+};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use muster_archive::LocalImage;
@@ -152,9 +156,14 @@ async fn build(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<BTreeMap<String, LocalImage>, Error> {
-    let node_platforms = node_platforms(daemon).await?;
     let names = builds.iter().map(|(name, _)| name.clone()).collect();
-    let locations = share::locate(daemon, names).await?;
+    let (node_platforms, locations) =
+        tokio::try_join!(node_platforms(daemon), share::locate(daemon, names))?;
+    let cluster_digests: BTreeMap<_, _> = locations
+        .into_iter()
+        .map(|(name, location)| (name, BTreeSet::from_iter(location.configs)))
+        .collect();
+    let builds = distinct(builds);
     let is_parallel = builds.len() > 1 && builder.can_build_together().await;
     let limit = if is_parallel { PARALLEL_BUILDS_MAX } else { 1 };
     let (lines, mut queued_lines) = mpsc::channel(QUEUED_LINES_MAX);
@@ -163,6 +172,7 @@ async fn build(
         images,
         environment: context.environment,
         node_platforms: &node_platforms,
+        cluster_digests: &cluster_digests,
         lines: &lines,
         is_parallel,
     };
@@ -171,12 +181,10 @@ async fn build(
     let mut changed_images = BTreeMap::new();
     loop {
         while running.len() < limit
-            && let Some(index) = next_build(builds, &steps)
+            && let Some(index) = next_build(&builds, &steps)
         {
             steps[index] = BuildStep::Running;
-            let (name, command) = &builds[index];
-            let cluster_digests = &locations[index].1.configs;
-            let outcome = runner.run(name, command, cluster_digests);
+            let outcome = runner.run(&builds[index]);
             running.push(async move { (index, outcome.await) });
         }
         let finished = tokio::select! {
@@ -193,13 +201,39 @@ async fn build(
             return Ok(changed_images);
         };
         steps[index] = BuildStep::Done;
-        let name = &builds[index].0;
-        if let Some(image) = outcome? {
-            changed_images.insert(name.clone(), image);
-        } else {
-            context.out.note(format_args!("image {name} is unchanged"));
+        let image = outcome?;
+        let built_digests = BTreeSet::from_iter(image.configs());
+        for name in &builds[index].names {
+            if built_digests.is_empty() || runner.cluster_has(name, &built_digests) {
+                context.out.note(format_args!("image {name} is unchanged"));
+            } else {
+                changed_images.insert(name.clone(), image.clone());
+            }
         }
     }
+}
+
+/// One run of the builder for each platform.
+#[derive(Debug)]
+struct DistinctBuild<'a> {
+    /// The names of all images that have this command. There is at least one.
+    names: Vec<String>,
+    command: &'a BuildCommand,
+}
+
+/// Merges each build into the first one with the same command.
+fn distinct(builds: &Builds) -> Vec<DistinctBuild<'_>> {
+    let mut distinct: Vec<DistinctBuild<'_>> = Vec::new();
+    for (name, command) in builds {
+        match distinct.iter_mut().find(|build| build.command == command) {
+            Some(build) => build.names.push(name.clone()),
+            None => distinct.push(DistinctBuild {
+                names: vec![name.clone()],
+                command,
+            }),
+        }
+    }
+    distinct
 }
 
 /// Prints a line of a build unchanged. A closed standard error is no reason to fail.
@@ -215,14 +249,14 @@ enum BuildStep {
 }
 
 /// Returns the index of the first build that can start. `steps[i]` describes `builds[i]`.
-fn next_build(builds: &Builds, steps: &[BuildStep]) -> Option<usize> {
+fn next_build(builds: &[DistinctBuild<'_>], steps: &[BuildStep]) -> Option<usize> {
     let mut unfinished = BTreeSet::new();
-    for (index, ((name, command), step)) in builds.iter().zip(steps).enumerate() {
-        if *step == BuildStep::Waiting && command.after.is_disjoint(&unfinished) {
+    for (index, (build, step)) in builds.iter().zip(steps).enumerate() {
+        if *step == BuildStep::Waiting && build.command.after.is_disjoint(&unfinished) {
             return Some(index);
         }
         if *step != BuildStep::Done {
-            unfinished.insert(full_tag(name));
+            unfinished.extend(build.names.iter().map(String::as_str).map(full_tag));
         }
     }
     None
@@ -251,35 +285,39 @@ struct BuildRunner<'a, 'b> {
     images: &'a Mutex<BuiltImages<'b>>,
     environment: &'a dyn CommandEnvironment,
     node_platforms: &'a [String],
+    /// The config digests of the cluster's image with each name.
+    cluster_digests: &'a BTreeMap<String, BTreeSet<String>>,
     /// The queue of lines for standard error.
     lines: &'a mpsc::Sender<String>,
     is_parallel: bool,
 }
 
 impl BuildRunner<'_, '_> {
-    /// Builds one image for each of its platforms. Returns `None` if it equals the cluster's image with this name,
-    /// whose config digests are `cluster_digests`.
-    async fn run(
-        &self,
-        name: &str,
-        build: &BuildCommand,
-        cluster_digests: &[String],
-    ) -> Result<Option<LocalImage>, Error> {
-        let platforms = if build.platforms.is_empty() {
+    fn cluster_has(&self, name: &str, digests: &BTreeSet<String>) -> bool {
+        self.cluster_digests.get(name) == Some(digests)
+    }
+
+    /// Builds one image for each of its platforms. The result has no variants if the build's id shows that the cluster
+    /// has the image under all its names.
+    async fn run(&self, build: &DistinctBuild<'_>) -> Result<LocalImage, Error> {
+        let name = &build.names[0];
+        let platforms = if build.command.platforms.is_empty() {
             self.node_platforms
         } else {
-            build.platforms.as_slice()
+            build.command.platforms.as_slice()
         };
         let is_only_platform = platforms.len() == 1;
         let mut image = LocalImage::default();
         for platform in platforms {
-            let id = self
-                .build_for(name, build, platform, is_only_platform)
-                .await?;
+            let id = tokio::select! {
+                id = self.build_for(build, platform, is_only_platform) => id?,
+                never = self.open_endpoint(), if is_only_platform => match never {},
+            };
             // A builder's image id is the config digest or, in some image stores, the digest of a manifest or an index.
-            // In the second case the ids never match here, and the digests are compared below.
-            if is_only_platform && cluster_digests == std::slice::from_ref(&id) {
-                return Ok(None);
+            // In the second case the ids never match here, and the caller compares the digests.
+            let ids = BTreeSet::from([id.clone()]);
+            if is_only_platform && build.names.iter().all(|name| self.cluster_has(name, &ids)) {
+                return Ok(image);
             }
             let mut images = self.images.lock().await;
             // The build for the next platform takes over the name, so the layers cannot be fetched later.
@@ -295,21 +333,24 @@ impl BuildRunner<'_, '_> {
                 ))
             })?;
         }
-        let built_digests: BTreeSet<_> = image.configs().into_iter().collect();
-        let cluster_digests: BTreeSet<_> = cluster_digests.iter().cloned().collect();
-        let is_changed = !built_digests.is_empty() && built_digests != cluster_digests;
-        Ok(is_changed.then_some(image))
+        Ok(image)
+    }
+
+    /// Opens the endpoint, and then stays pending.
+    async fn open_endpoint(&self) -> Infallible {
+        self.images.lock().await.open_endpoint().await;
+        pending().await
     }
 
     /// Runs the builder for one platform, and returns the image's id.
     async fn build_for(
         &self,
-        name: &str,
-        build: &BuildCommand,
+        build: &DistinctBuild<'_>,
         platform: &str,
         is_only_platform: bool,
     ) -> Result<String, Error> {
         let builder = self.builder;
+        let name = build.names.join(" and ");
         let line = format!("building {name} for {platform} with {}", builder.name);
         drop(self.lines.send(line).await);
         // The platform is left out where possible. With one, podman queries the registries even for a base image that
@@ -317,8 +358,8 @@ impl BuildRunner<'_, '_> {
         let local_platform = format!("linux/{}", go_architecture(std::env::consts::ARCH));
         let needs_platform = !is_only_platform || platform != local_platform;
         let platform_argument = needs_platform.then_some(platform);
-        let cache = BuildCache::open(self.environment, builder.name, name, platform)?;
-        let mut command = build.clone();
+        let cache = BuildCache::open(self.environment, builder.name, &build.names[0], platform)?;
+        let mut command = build.command.clone();
         if let Some(cache) = &cache {
             command.flags.extend(cache.flags());
         }
@@ -328,7 +369,13 @@ impl BuildRunner<'_, '_> {
             BuildOutput::Direct
         };
         let outcome = builder
-            .build(name, &command, platform_argument, output)
+            .build(
+                &build.names,
+                &command,
+                platform_argument,
+                output,
+                self.environment,
+            )
             .await;
         let id = outcome.map_err(|error| {
             Error::Failed(format!(
@@ -445,11 +492,18 @@ mod tests {
             after: BTreeSet::from([full_tag("base"), full_tag("not-built-this-time")]),
             ..BuildCommand::default()
         };
+        let other = BuildCommand {
+            context: "other".to_owned(),
+            ..BuildCommand::default()
+        };
         let builds = vec![
+            ("twin".to_owned(), BuildCommand::default()),
             ("base".to_owned(), BuildCommand::default()),
             ("app".to_owned(), app),
-            ("other".to_owned(), BuildCommand::default()),
+            ("other".to_owned(), other),
         ];
+        let builds = distinct(&builds);
+        assert_eq!(builds[0].names, ["twin", "base"]);
         assert_eq!(next_build(&builds, &[Waiting, Waiting, Waiting]), Some(0));
         assert_eq!(next_build(&builds, &[Running, Waiting, Waiting]), Some(2));
         assert_eq!(next_build(&builds, &[Running, Waiting, Done]), None);

@@ -9,6 +9,7 @@ use std::{
     io, mem,
     pin::pin,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use http::{Method, Request, Response, StatusCode, header};
@@ -21,7 +22,9 @@ use tokio::{
     fs::File,
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
+    sync::Notify,
     task::JoinSet,
+    time::sleep,
 };
 
 use super::peer;
@@ -31,6 +34,8 @@ pub(super) const REPOSITORY: &str = "muster-build";
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of open connections. An engine opens at most one for each of an image's 128 layers at a time.
 const CONNECTIONS_MAX: usize = 256;
+/// Maximum time without a sign of progress from the engine. A whole push has no limit, because a layer has none.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Docker's containerd store names the type of a blob when it checks for it. These are the types of configurations.
 const CONFIG_TYPES: [&str; 2] = [
     "application/vnd.docker.container.image.v1+json",
@@ -63,9 +68,11 @@ struct Registry {
     received: Mutex<Received>,
     /// The unfinished uploads, by their paths.
     uploads: Mutex<BTreeMap<String, File>>,
+    /// Notified for each part of an upload.
+    progress: Notify,
 }
 
-/// Serves the listener until `work` has finished, and returns what has arrived.
+/// Serves the listener until `work` has finished or the engine has stalled, and returns what has arrived.
 pub(super) async fn serve_during(
     listener: &TcpListener,
     claim: Claim,
@@ -75,12 +82,15 @@ pub(super) async fn serve_during(
         claim,
         received: Mutex::default(),
         uploads: Mutex::default(),
+        progress: Notify::new(),
     });
     let mut connections = JoinSet::new();
     let mut work = pin!(work);
     loop {
         tokio::select! {
             () = &mut work => break,
+            () = sleep(STALL_TIMEOUT) => break,
+            () = registry.progress.notified() => {}
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let Ok((stream, _)) = accepted else { break };
@@ -193,6 +203,7 @@ impl Registry {
         while let Some(frame) = body.frame().await {
             if let Ok(bytes) = frame.map_err(io::Error::other)?.into_data() {
                 file.write_all(&bytes).await?;
+                self.progress.notify_one();
             }
         }
         file.flush().await?;

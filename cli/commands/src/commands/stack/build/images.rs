@@ -43,15 +43,20 @@ impl<'a> BuiltImages<'a> {
         }
     }
 
+    /// Finds out whether the builder reaches the endpoint, unless that is known. Cancel-safe.
+    pub(super) async fn open_endpoint(&mut self) {
+        if !self.has_tried_endpoint {
+            self.endpoint = Endpoint::open(self.builder).await;
+            self.has_tried_endpoint = true;
+        }
+    }
+
     /// Returns the image of a build, perhaps without its layers. It must keep its name in the builder until its push.
     pub(super) async fn describe(&mut self, name: &str, id: &str) -> Result<LocalImage, Error> {
         if let Some(described) = self.described.get(id) {
             return Ok(described.image.clone());
         }
-        if !self.has_tried_endpoint {
-            self.has_tried_endpoint = true;
-            self.endpoint = Endpoint::open(self.builder).await;
-        }
+        self.open_endpoint().await;
         if let Some(endpoint) = &mut self.endpoint
             && let Some(described) = endpoint.describe(name, id).await
             && described.image.ids.contains(id)
