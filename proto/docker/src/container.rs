@@ -321,6 +321,13 @@ fn without_effect(written: &ContainerSpec, warnings: &mut Vec<String>) {
     if !matches!(written.isolation.as_str(), "" | "default") {
         warnings.push("Isolation has no effect on Linux".to_owned());
     }
+    let check = written.healthcheck.as_ref();
+    if check.is_some_and(|check| check.start_interval != 0) {
+        warnings.push(
+            "Healthcheck.StartInterval has no effect; a new task is checked at least every 0.5 s until it passes"
+                .to_owned(),
+        );
+    }
 }
 
 /// Returns whether any field has a value other than null, false, zero and the empty text.

@@ -106,8 +106,10 @@ pub(super) const HEALTHCHECK: Keys = &[
     ("timeout", Read),
     ("retries", Read),
     ("start_period", Read),
-    // Muster probes more often until the first success by itself.
-    ("start_interval", Harmless),
+    (
+        "start_interval",
+        NoEffect("a new task is checked at least every 0.5 s until it passes"),
+    ),
     ("disable", Read),
 ];
 

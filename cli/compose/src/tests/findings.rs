@@ -26,11 +26,13 @@ services:
     build: .
     links: [web:www]
     restart: unless-stopped
+    healthcheck: {start_interval: 2s}
 ";
     expect![[r#"
         compose.yml:6:5: warning: services.web.container_name: this has no effect: tasks have names of their own; other services reach this one by the name of the service
         compose.yml:11:5: warning: services.web.cpu_shares: this has no effect: set deploy.resources.limits.cpus
-        compose.yml:14:24: warning: services.web.volumes.bind.selinux: this has no effect: the labels of the files stay as they are; change them on the node"#]].assert_eq(&FakeInputs::of(text).says());
+        compose.yml:14:24: warning: services.web.volumes.bind.selinux: this has no effect: the labels of the files stay as they are; change them on the node
+        compose.yml:21:19: warning: services.old.healthcheck.start_interval: this has no effect: a new task is checked at least every 0.5 s until it passes"#]].assert_eq(&FakeInputs::of(text).says());
 }
 
 #[test]
