@@ -497,7 +497,9 @@ step_volumes() {
         check_rows "a restore on host$host"
         check_writer "$host"
     done
-    run 1 'muster service rm db && muster volume rm db && muster backup-store rm offsite && muster secret rm s3'
+    run 1 'muster service rm db && muster volume rm db'
+    # The volumes of the other services get default backups in the store.
+    run 1 'muster backup-store rm --accept fewer-backups offsite && muster secret rm s3'
 }
 
 # variant NAME SED_SCRIPT [BINARY]: the package with another control file, and with another binary or no files.
