@@ -4,10 +4,13 @@
 //! has the connections of all clients, because packets between containers pass the nftables rules
 //! there. `/proc/net/nf_conntrack` has the same data, but not every kernel offers it, it cannot
 //! forget a connection, and it always lists all connections of the host.
+//!
+//! A dump walks all buckets of the table, however few flows match its filter. That takes about 15 ms
+//! with the usual 262,144 buckets, so each function here serves many addresses with one listing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    fs, io,
     net::{Ipv4Addr, SocketAddrV4},
 };
 
@@ -55,15 +58,14 @@ const TCP_CLOSED: u8 = 8;
 const PROTOCOL_TCP: u8 = 6;
 const PROTOCOL_UDP: u8 = 17;
 
-/// Returns the number of open TCP connections whose destination after translation is this address. A
-/// connection that the address has responded to counts, although the client may not know it yet.
-/// Connections from the host itself count too. The kernel remembers UDP flows for minutes
-/// after their last datagram, so they do not count.
-pub async fn connections_to(address: Ipv4Addr) -> io::Result<usize> {
-    let mut socket = Netfilter::open()?;
-    let flows = socket.flows_to(address).await?;
-    Ok(flows.iter().filter(|flow| flow.is_open()).count())
-}
+/// Number of flows that take about as long to transfer as the walk of one more dump.
+const FLOWS_PER_DUMP: usize = 4_000;
+/// Number of flows in this thread's network namespace.
+const COUNT_PATH: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
+
+/// The flows whose destination before or after translation is one of some addresses, at one moment.
+#[derive(Debug, Default)]
+pub struct IncomingFlows(Vec<Flow>);
 
 /// Numbers of TCP connections that came for an address and went on to another one.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,24 +75,65 @@ pub(crate) struct SentOn {
     pub(crate) open: usize,
 }
 
-pub(crate) async fn sent_on_from(address: Ipv4Addr) -> io::Result<SentOn> {
-    let filter = destination_filter(address);
-    let messages = Netfilter::open()?.request(GET, DUMP, &filter).await?;
-    let mut flows: Vec<Flow> = messages.iter().map(|m| Flow::parse(m)).collect();
-    flows.retain(|flow| {
-        let is_for_it = flow.destination.is_some_and(|to| *to.ip() == address);
-        flow.protocol == PROTOCOL_TCP && is_for_it && flow.destination != flow.server
-    });
-    Ok(SentOn {
-        all: flows.len(),
-        open: flows.iter().filter(|flow| flow.is_open()).count(),
-    })
+impl IncomingFlows {
+    pub async fn list(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<Self> {
+        let servers = addresses.iter().copied().map(Selector::Server);
+        let destinations = addresses.iter().copied().map(Selector::Destination);
+        let mut socket = Netfilter::open()?;
+        let selectors: BTreeSet<_> = servers.chain(destinations).collect();
+        socket.list(selectors).await.map(Self)
+    }
+
+    /// Returns the number of open TCP connections whose destination after translation is this address. A
+    /// connection that the address has responded to counts, although the client may not know it yet.
+    /// Connections from the host itself count too. The kernel remembers UDP flows for minutes
+    /// after their last datagram, so they do not count.
+    #[must_use]
+    pub fn connections_to(&self, address: Ipv4Addr) -> usize {
+        let open = self.0.iter().filter(|flow| flow.is_open());
+        open.filter(|flow| flow.is_served_by(address)).count()
+    }
+
+    pub(crate) fn sent_on_from(&self, address: Ipv4Addr) -> SentOn {
+        let flows = self.0.iter().filter(|flow| {
+            flow.protocol == PROTOCOL_TCP && flow.is_addressed_to(address) && flow.is_translated()
+        });
+        SentOn {
+            all: flows.clone().count(),
+            open: flows.filter(|flow| flow.is_open()).count(),
+        }
+    }
+
+    /// Returns whether the address has only closed TCP connections, and none of `containers` has dialled
+    /// it directly.
+    pub(crate) fn is_unused(&self, address: Ipv4Addr, containers: &BTreeSet<Ipv4Addr>) -> bool {
+        self.0.iter().all(|flow| {
+            if flow.is_addressed_to(address) {
+                flow.is_closed() && !is_among(flow.client, containers)
+            } else {
+                flow.is_closed() || !flow.is_served_by(address)
+            }
+        })
+    }
+
+    /// Forgets closed TCP connections that this host has translated to the address. Returns their number.
+    ///
+    /// Docker Engine would do this after the container's exit, and names each connection by its client and
+    /// virtual address. It would hit the new connection of a client that has just used its port again.
+    pub async fn forget_closed(&self, address: Ipv4Addr) -> io::Result<usize> {
+        let closed: Vec<&Flow> = self
+            .0
+            .iter()
+            .filter(|flow| flow.is_served_by(address) && flow.is_closed() && flow.is_translated())
+            .collect();
+        Netfilter::open()?.forget(closed).await
+    }
 }
 
-/// Forgets UDP flows to a task that is gone so that the next datagram goes to another task. Returns
+/// Forgets UDP flows to tasks that are gone so that the next datagram goes to another task. Returns
 /// their number.
-pub async fn forget_udp(address: Ipv4Addr) -> io::Result<usize> {
-    forget(address, |flow| flow.protocol == PROTOCOL_UDP).await
+pub async fn forget_udp(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
+    forget(addresses, |flow| flow.protocol == PROTOCOL_UDP).await
 }
 
 /// The choice of a task for the flows to a virtual address.
@@ -103,7 +146,7 @@ pub(crate) struct Translation {
 /// Forgets UDP flows with one of these translations. Returns their number.
 pub(crate) async fn forget_translated_udp(outdated: &BTreeSet<Translation>) -> io::Result<usize> {
     let mut socket = Netfilter::open()?;
-    let mut flows = socket.udp_flows().await?;
+    let mut flows = socket.list([Selector::Udp].into()).await?;
     flows.retain(|flow| {
         flow.destination.zip(flow.server).is_some_and(|(to, at)| {
             outdated.contains(&Translation {
@@ -112,31 +155,13 @@ pub(crate) async fn forget_translated_udp(outdated: &BTreeSet<Translation>) -> i
             })
         })
     });
-    socket.forget(&flows).await
+    socket.forget(flows.iter().collect()).await
 }
 
-/// Forgets TCP connections that the address has not responded to yet. The client sends its first packet
+/// Forgets TCP connections that the addresses have not responded to yet. The client sends its first packet
 /// again, and another task gets it. Returns their number.
-///
-/// This includes the closed ones. If this host rejects a SYN that it has translated, the entry counts as closed, but
-/// the client ignores the reset. Its next SYNs would keep that translation for ten seconds.
-pub async fn forget_unreplied(address: Ipv4Addr) -> io::Result<usize> {
-    let is_unreplied = |flow: &Flow| {
-        flow.protocol == PROTOCOL_TCP && matches!(flow.tcp_state, TCP_SYN_SENT | TCP_CLOSED)
-    };
-    forget(address, is_unreplied).await
-}
-
-/// Forgets closed TCP connections that this host has translated to the address. Returns their number.
-///
-/// Docker Engine would do this after the container's exit, and names each connection by its client and
-/// virtual address. It would hit the new connection of a client that has just used its port again.
-pub async fn forget_closed(address: Ipv4Addr) -> io::Result<usize> {
-    let is_closed = |flow: &Flow| {
-        let is_terminated = matches!(flow.tcp_state, TCP_TIME_WAIT | TCP_CLOSED);
-        flow.protocol == PROTOCOL_TCP && is_terminated && flow.destination != flow.server
-    };
-    forget(address, is_closed).await
+pub async fn forget_unreplied(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
+    forget(addresses, Flow::is_unreplied).await
 }
 
 /// One end of a TCP connection, and the address that this end takes for its peer.
@@ -146,28 +171,22 @@ pub(crate) struct Endpoint {
     pub(crate) peer: SocketAddrV4,
 }
 
-/// Forgets the established TCP connections from and to an address. Returns their other ends.
-pub(crate) async fn forget_established(address: Ipv4Addr) -> io::Result<Vec<Endpoint>> {
+/// Forgets the established TCP connections from and to addresses that are gone, and returns their other ends.
+/// Also does the work of [`forget_udp`] and [`forget_unreplied`].
+pub(crate) async fn forget_gone(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<Vec<Endpoint>> {
+    let servers = addresses.iter().copied().map(Selector::Server);
+    let clients = addresses.iter().copied().map(Selector::Client);
+    let selectors: BTreeSet<_> = servers.chain(clients).collect();
     let mut socket = Netfilter::open()?;
-    let mut flows = socket.flows_to(address).await?;
-    let opened = socket
-        .request(
-            GET,
-            DUMP,
-            &source_filter(ORIGINAL, FILTER_ORIGINAL, address),
-        )
-        .await?;
-    let is_client = |flow: &Flow| flow.client.is_some_and(|client| *client.ip() == address);
-    flows.extend(
-        opened
-            .iter()
-            .map(|message| Flow::parse(message))
-            .filter(is_client),
-    );
+    let mut flows = socket.list(selectors).await?;
+    flows.retain(|flow| {
+        let is_movable = flow.protocol == PROTOCOL_UDP || flow.is_unreplied();
+        flow.is_open() || is_movable && is_among(flow.server, addresses)
+    });
+    socket.forget(flows.iter().collect()).await?;
     flows.retain(Flow::is_open);
-    socket.forget(&flows).await?;
     let other_end = |flow: &Flow| {
-        let (local, peer) = if is_client(flow) {
+        let (local, peer) = if is_among(flow.client, addresses) {
             (flow.server, flow.translated_client)
         } else {
             (flow.client, flow.destination)
@@ -183,37 +202,26 @@ pub(crate) async fn forget_established(address: Ipv4Addr) -> io::Result<Vec<Endp
 /// Forgets the established TCP connections to the virtual address that lead to another task. Returns their clients.
 pub(crate) async fn forget_other_than(wanted: Translation) -> io::Result<Vec<Endpoint>> {
     let mut socket = Netfilter::open()?;
-    let messages = socket
-        .request(GET, DUMP, &destination_filter(wanted.virtual_address))
-        .await?;
-    let mut flows: Vec<_> = messages
-        .iter()
-        .map(|message| Flow::parse(message))
-        .collect();
-    flows.retain(|flow| {
-        let ends = flow.destination.zip(flow.server);
-        flow.is_open()
-            && ends.is_some_and(|(to, at)| {
-                *to.ip() == wanted.virtual_address && *at.ip() != wanted.task
-            })
-    });
-    socket.forget(&flows).await?;
+    let selector = Selector::Destination(wanted.virtual_address);
+    let mut flows = socket.list([selector].into()).await?;
+    flows.retain(|flow| flow.is_open() && !flow.is_served_by(wanted.task));
+    socket.forget(flows.iter().collect()).await?;
     Ok(flows.iter().filter_map(Flow::client_end).collect())
 }
 
-/// Returns the clients of the established TCP connections to an address.
-pub(crate) async fn clients_of(address: Ipv4Addr) -> io::Result<Vec<Endpoint>> {
-    let mut flows = Netfilter::open()?.flows_to(address).await?;
+/// Returns the clients of the established TCP connections to the addresses.
+pub(crate) async fn clients_of(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<Vec<Endpoint>> {
+    let mut flows = Netfilter::open()?.flows_to(addresses).await?;
     flows.retain(Flow::is_open);
     Ok(flows.iter().filter_map(Flow::client_end).collect())
 }
 
-/// Forgets the connections of these clients to an address. Returns their number.
+/// Forgets the connections of these clients to the addresses. Returns their number.
 pub(crate) async fn forget_clients(
-    address: Ipv4Addr,
+    addresses: &BTreeSet<Ipv4Addr>,
     clients: &BTreeSet<Endpoint>,
 ) -> io::Result<usize> {
-    forget(address, |flow| {
+    forget(addresses, |flow| {
         flow.client_end().is_some_and(|end| clients.contains(&end))
     })
     .await
@@ -226,20 +234,62 @@ pub(crate) async fn forget_misled_udp(
     containers: &BTreeMap<u16, BTreeSet<SocketAddrV4>>,
 ) -> io::Result<usize> {
     let mut socket = Netfilter::open()?;
-    let mut flows = socket.udp_flows().await?;
+    let mut flows = socket.list([Selector::Udp].into()).await?;
     flows.retain(|flow| {
         let to_host = flow.destination.filter(|to| is_of_host(*to.ip()));
         let expected = to_host.and_then(|to| containers.get(&to.port()));
         expected.is_some_and(|expected| !flow.server.is_some_and(|at| expected.contains(&at)))
     });
-    socket.forget(&flows).await
+    socket.forget(flows.iter().collect()).await
 }
 
-async fn forget(address: Ipv4Addr, which: impl Fn(&Flow) -> bool) -> io::Result<usize> {
+async fn forget(
+    addresses: &BTreeSet<Ipv4Addr>,
+    which: impl Fn(&Flow) -> bool,
+) -> io::Result<usize> {
     let mut socket = Netfilter::open()?;
-    let mut flows = socket.flows_to(address).await?;
+    let mut flows = socket.flows_to(addresses).await?;
     flows.retain(which);
-    socket.forget(&flows).await
+    socket.forget(flows.iter().collect()).await
+}
+
+fn is_among(end: Option<SocketAddrV4>, addresses: &BTreeSet<Ipv4Addr>) -> bool {
+    end.is_some_and(|end| addresses.contains(end.ip()))
+}
+
+/// A condition by which the kernel can filter a dump. It takes only one for each dump.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Selector {
+    /// Source before translation.
+    Client(Ipv4Addr),
+    /// Destination before translation.
+    Destination(Ipv4Addr),
+    /// Destination after translation.
+    Server(Ipv4Addr),
+    Udp,
+}
+
+impl Selector {
+    fn filter(self) -> Vec<u8> {
+        match self {
+            Self::Client(address) => source_filter(ORIGINAL, FILTER_ORIGINAL, address),
+            Self::Destination(address) => destination_filter(address),
+            Self::Server(address) => source_filter(REPLY, FILTER_REPLY, address),
+            Self::Udp => udp_filter(),
+        }
+    }
+}
+
+/// Returns the cheapest dumps that cover the selectors in a table with `count` flows. `None` is a dump
+/// without a filter.
+fn plan_dumps(selectors: &BTreeSet<Selector>, count: usize) -> Vec<Option<Selector>> {
+    if count == 0 || selectors.is_empty() {
+        Vec::new()
+    } else if count <= FLOWS_PER_DUMP * (selectors.len() - 1) {
+        vec![None]
+    } else {
+        selectors.iter().copied().map(Some).collect()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -270,6 +320,42 @@ impl Flow {
     fn is_open(&self) -> bool {
         let is_open = matches!(self.tcp_state, TCP_SYN_RECEIVED | TCP_ESTABLISHED);
         self.protocol == PROTOCOL_TCP && is_open
+    }
+
+    fn is_closed(&self) -> bool {
+        self.protocol == PROTOCOL_TCP && matches!(self.tcp_state, TCP_TIME_WAIT | TCP_CLOSED)
+    }
+
+    /// If this host rejects a SYN that it has translated, the entry counts as closed, but the client
+    /// ignores the reset. Its next SYNs would keep that translation for ten seconds.
+    fn is_unreplied(&self) -> bool {
+        self.protocol == PROTOCOL_TCP && matches!(self.tcp_state, TCP_SYN_SENT | TCP_CLOSED)
+    }
+
+    fn is_translated(&self) -> bool {
+        self.destination != self.server
+    }
+
+    fn is_addressed_to(&self, address: Ipv4Addr) -> bool {
+        self.destination.is_some_and(|to| *to.ip() == address)
+    }
+
+    fn is_served_by(&self, address: Ipv4Addr) -> bool {
+        self.server.is_some_and(|at| *at.ip() == address)
+    }
+
+    /// Returns whether a dump contributes this flow to a listing. A flow that matches several selectors is
+    /// listed once. Kernels before 5.9 ignore the filter.
+    fn belongs_to(&self, dump: Option<Selector>, selectors: &BTreeSet<Selector>) -> bool {
+        let matching = [
+            self.client.map(|end| Selector::Client(*end.ip())),
+            self.destination.map(|end| Selector::Destination(*end.ip())),
+            self.server.map(|end| Selector::Server(*end.ip())),
+            (self.protocol == PROTOCOL_UDP).then_some(Selector::Udp),
+        ];
+        let mut matching = matching.into_iter().flatten();
+        let selector = matching.find(|selector| selectors.contains(selector));
+        selector.is_some() && (dump.is_none() || dump == selector)
     }
 
     fn parse(message: &[u8]) -> Self {
@@ -312,39 +398,49 @@ impl Netfilter {
         })
     }
 
-    async fn flows_to(&mut self, address: Ipv4Addr) -> io::Result<Vec<Flow>> {
-        let messages = self
-            .request(GET, DUMP, &source_filter(REPLY, FILTER_REPLY, address))
+    /// Returns the flows that match one of the selectors.
+    async fn list(&mut self, selectors: BTreeSet<Selector>) -> io::Result<Vec<Flow>> {
+        let count = fs::read_to_string(COUNT_PATH).unwrap_or_default();
+        let count = count.trim().parse().unwrap_or(usize::MAX);
+        let mut flows = Vec::new();
+        for dump in plan_dumps(&selectors, count) {
+            let filter = dump.map(Selector::filter).unwrap_or_default();
+            self.request(GET, DUMP, &filter, |message| {
+                let flow = Flow::parse(message);
+                if flow.belongs_to(dump, &selectors) {
+                    flows.push(flow);
+                }
+            })
             .await?;
-        let mut flows: Vec<Flow> = messages.iter().map(|m| Flow::parse(m)).collect();
-        // Kernels before 5.9 ignore the filter.
-        flows.retain(|flow| flow.server.is_some_and(|server| *server.ip() == address));
+        }
         Ok(flows)
     }
 
-    async fn udp_flows(&mut self) -> io::Result<Vec<Flow>> {
-        let messages = self.request(GET, DUMP, &udp_filter()).await?;
-        let mut flows: Vec<Flow> = messages.iter().map(|m| Flow::parse(m)).collect();
-        flows.retain(|flow| flow.protocol == PROTOCOL_UDP);
-        Ok(flows)
+    async fn flows_to(&mut self, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<Vec<Flow>> {
+        let selectors: BTreeSet<_> = addresses.iter().copied().map(Selector::Server).collect();
+        self.list(selectors).await
     }
 
     /// Returns the number of flows.
-    async fn forget(&mut self, flows: &[Flow]) -> io::Result<usize> {
-        for flow in flows {
-            match self.request(DELETE, ACKNOWLEDGE, &flow.key).await {
+    async fn forget(&mut self, flows: Vec<&Flow>) -> io::Result<usize> {
+        for flow in &flows {
+            match self.request(DELETE, ACKNOWLEDGE, &flow.key, |_| {}).await {
                 // It has just expired.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                other => {
-                    other?;
-                }
+                other => other?,
             }
         }
         Ok(flows.len())
     }
 
-    /// Returns the attributes of each message in the response.
-    async fn request(&mut self, kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    /// Passes the attributes of each message in the response to `receive`.
+    async fn request(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        body: &[u8],
+        mut receive: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
         self.sequence += 1;
         let message = netlink::request(
             kind,
@@ -355,15 +451,14 @@ impl Netfilter {
         let kernel = SocketAddr::new(0, 0);
         self.socket.send_to(&message, &kernel).await?;
 
-        let mut responses = Vec::new();
         loop {
             let (datagram, _) = self.socket.recv_from_full().await?;
             let mut rest = &datagram[..];
             while let Some((kind, message)) = next_message(&mut rest) {
                 match kind {
-                    DONE => return Ok(responses),
-                    ERROR => return check(message).map(|()| responses),
-                    _ => responses.extend(message.get(FAMILY_HEADER..).map(<[u8]>::to_vec)),
+                    DONE => return Ok(()),
+                    ERROR => return check(message),
+                    _ => receive(message.get(FAMILY_HEADER..).unwrap_or_default()),
                 }
             }
         }
@@ -436,6 +531,46 @@ fn put(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn task(number: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, 0, number)
+    }
+
+    #[test]
+    fn tasks_share_one_dump_unless_the_table_is_large() {
+        let dumps = |tasks: u8, count| {
+            let selectors: BTreeSet<_> = (0..tasks).map(task).map(Selector::Server).collect();
+            plan_dumps(&selectors, count)
+        };
+        assert_eq!(dumps(100, 1_000), [None]);
+        assert_eq!(dumps(100, 200_000), [None]);
+        let filtered = [0, 1].map(|number| Some(Selector::Server(task(number))));
+        assert_eq!(dumps(2, 200_000), filtered);
+        assert_eq!(dumps(1, 1), [filtered[0]]);
+        assert!(dumps(100, 0).is_empty() && dumps(0, 1_000).is_empty());
+    }
+
+    #[test]
+    fn a_listing_has_each_matching_flow_once() {
+        let selectors = BTreeSet::from([Selector::Destination(task(1)), Selector::Server(task(1))]);
+        for count in [1, usize::MAX] {
+            let times_listed = |destination, server| {
+                let flow = Flow {
+                    destination: Some(SocketAddrV4::new(task(destination), 80)),
+                    server: Some(SocketAddrV4::new(task(server), 80)),
+                    ..Flow::default()
+                };
+                let dumps = plan_dumps(&selectors, count).into_iter();
+                dumps
+                    .filter(|dump| flow.belongs_to(*dump, &selectors))
+                    .count()
+            };
+            assert_eq!(times_listed(1, 1), 1);
+            assert_eq!(times_listed(1, 2), 1);
+            assert_eq!(times_listed(2, 1), 1);
+            assert_eq!(times_listed(2, 2), 0);
+        }
+    }
 
     #[test]
     fn flows_of_one_client_port_to_different_tasks_have_different_keys() {

@@ -60,31 +60,30 @@ impl Flows {
         let ready = all.filter(|task| task.is_ready).map(|task| task.address);
         let ready: BTreeSet<_> = ready.collect();
         let silent = &kept - &self.kept;
-        if let Err(error) = reset::requests_to(&silent, &local).await {
+        if !silent.is_empty()
+            && let Err(error) = reset::requests_to(&silent, &local).await
+        {
             debug!(%error, "cannot reset the requests to a host that does not respond");
             kept = &kept - &silent;
         }
-        for gone in self
-            .tasks
-            .iter()
-            .chain(self.kept.difference(&kept))
-            .filter(|task| !tasks.contains(task))
+        let gone = &(&self.tasks | &(&self.kept - &kept)) - &tasks;
+        let gone_but_kept = &gone & &kept;
+        if !gone_but_kept.is_empty()
+            && let Err(error) = conntrack::forget_udp(&gone_but_kept).await
         {
-            if !kept.contains(gone)
-                && let Err(error) = reset::connections_of(*gone, &local).await
-            {
-                debug!(%error, address = %gone, "cannot reset the connections of a task that is gone");
-            }
-            if let Err(error) = conntrack::forget_udp(*gone).await {
-                debug!(%error, address = %gone, "cannot forget the datagram flows of a task that is gone");
-            }
+            debug!(%error, "cannot forget the datagram flows of tasks that are gone");
+        }
+        let mut cleared = &gone - &kept;
+        if !cleared.is_empty()
+            && let Err(error) = reset::connections_of(&cleared, &local).await
+        {
+            debug!(%error, "cannot reset the connections of tasks that are gone");
+            cleared.clear();
         }
         self.follow_primaries(view).await;
         let outdated: BTreeSet<Translation> = outdated(view).collect();
         self.lost.retain(|address, _| !ready.contains(address));
         self.outdated.retain(|one, _| outdated.contains(one));
-        // Views may arrive continuously.
-        self.move_due().await;
 
         let now = Instant::now();
         for lost in self.ready.difference(&ready) {
@@ -93,6 +92,15 @@ impl Flows {
         for one in outdated {
             self.outdated.entry(one).or_insert(Some(now + REPLY_TIME));
         }
+        // These tasks have no flows left to move.
+        self.lost.retain(|address, _| !cleared.contains(address));
+        for (translation, due) in &mut self.outdated {
+            if cleared.contains(&translation.task) {
+                *due = None;
+            }
+        }
+        // Views may arrive continuously.
+        self.move_due().await;
         self.tasks = tasks;
         self.ready = ready;
         self.kept = kept;
@@ -148,13 +156,14 @@ impl Flows {
 
     async fn move_connections(&mut self, now: Instant) {
         let due = self.lost.iter().filter(|(_, at)| **at <= now);
-        let due: Vec<Ipv4Addr> = due.map(|(address, _)| *address).collect();
-        for address in due {
-            if let Err(error) = conntrack::forget_unreplied(address).await {
-                debug!(%error, %address, "cannot forget connections to a task that is not ready");
-            }
-            self.lost.remove(&address);
+        let due: BTreeSet<Ipv4Addr> = due.map(|(address, _)| *address).collect();
+        if due.is_empty() {
+            return;
         }
+        if let Err(error) = conntrack::forget_unreplied(&due).await {
+            debug!(%error, "cannot forget connections to tasks that are not ready");
+        }
+        self.lost.retain(|address, _| !due.contains(address));
     }
 
     async fn move_datagrams(&mut self, now: Instant) {

@@ -27,7 +27,7 @@ mod tunnels;
 mod view;
 
 pub use client::{Client, DesiredView, pass};
-pub use drain::Drain;
+pub use drain::Drains;
 pub use flows::Flows;
 pub use lost_nodes::connect_to_gateway;
 pub use names::{DnsPorts, DnsServer};

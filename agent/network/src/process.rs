@@ -20,7 +20,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use muster_process::{message, program};
-use muster_types::id::{NodeId, TaskId};
+use muster_types::id::NodeId;
 use tokio::{
     net::{TcpStream, UnixListener, UnixStream},
     sync::watch,
@@ -32,7 +32,7 @@ use tracing::{debug, warn};
 use self::dir::MembershipDir;
 use crate::{
     departed::DepartedTasks,
-    drain::Drain,
+    drain::Drains,
     flows::Flows,
     holds::Holds,
     lost_nodes,
@@ -51,8 +51,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Interval between two checks whether the node has left its cluster.
 const DIR_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two counts of the connections of leaving tasks.
-const COUNT: Duration = Duration::from_millis(200);
+/// Delay after a failure to accept a connection.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Delay between two probes of the nodes that are down.
 const PROBE_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time for the handshake of another node's connection, and maximum number of such
@@ -225,7 +225,7 @@ async fn serve(mut socket: DaemonSocket, shared: &Arc<ProcessState>) -> io::Resu
             }
             Err(error) => {
                 warn!(%error, "cannot accept the daemon's connection");
-                sleep(COUNT).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -361,7 +361,7 @@ async fn find_lost_nodes(shared: &ProcessState) {
 async fn count_connections(shared: &ProcessState) {
     let mut orders = shared.orders.subscribe();
     let mut applied = shared.status.subscribe();
-    let mut drains: BTreeMap<TaskId, Drain> = BTreeMap::new();
+    let mut drains = Drains::default();
     loop {
         let view = orders.borrow_and_update().clone();
         let number = view.as_ref().map_or(0, |(number, _)| *number);
@@ -370,34 +370,23 @@ async fn count_connections(shared: &ProcessState) {
         if are_changed.await.is_err() {
             return;
         }
-        let leaving = view.iter().flat_map(|(_, view)| &view.tasks);
-        let leaving: Vec<_> = leaving.filter(|task| task.is_leaving).collect();
-        let mut before = std::mem::take(&mut drains);
-        let mut connections = BTreeMap::new();
-        for task in leaving {
-            let mut drain = before.remove(&task.task_id).unwrap_or_default();
-            let addresses: Vec<_> = task.addresses.iter().map(|at| at.address).collect();
-            connections.insert(task.task_id, drain.check(&addresses).await);
-            drains.insert(task.task_id, drain);
+        let began = Instant::now();
+        if let Some((_, view)) = &view {
+            drains.check(view, began).await;
         }
-        let next = Instant::now() + COUNT;
-        let is_over = connections.values().all(|open| *open == 0);
+        let connections = drains.connections();
+        let out = drains.out_of_rotation();
         shared.status.send_if_modified(|status| {
-            let out = drains
-                .iter()
-                .filter(|(_, drain)| drain.is_out_of_rotation());
-            let out: BTreeSet<TaskId> = out.map(|(task, _)| *task).collect();
             let has_changed = status.connections != connections || status.out_of_rotation != out;
-            status.connections.clone_from(&connections);
+            status.connections = connections;
             status.out_of_rotation = out;
             has_changed
         });
-        if is_over {
-            if orders.changed().await.is_err() {
-                return;
-            }
-        } else {
-            sleep_until(next).await;
+        // Slow checks must not follow each other without a delay.
+        let next = drains.next_check().map(|at| at + began.elapsed());
+        tokio::select! {
+            changed = orders.changed() => if changed.is_err() { return },
+            () = sleep_until(next.unwrap_or(began)), if next.is_some() => {}
         }
     }
 }
@@ -414,7 +403,7 @@ async fn take_peers(
             Ok(stream) => stream,
             Err(error) => {
                 warn!(%error, "cannot take a connection from the daemon");
-                sleep(COUNT).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };

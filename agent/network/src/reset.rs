@@ -28,10 +28,14 @@ const STREAM_MIN: Duration = Duration::from_millis(500);
 const STREAM_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// Must follow the change of the rules. `local` are the addresses of this node's containers.
-pub(crate) async fn connections_of(gone: Ipv4Addr, local: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
-    let mut endpoints = conntrack::forget_established(gone).await?;
-    endpoints
-        .retain(|endpoint| local.contains(endpoint.local.ip()) && *endpoint.local.ip() != gone);
+pub(crate) async fn connections_of(
+    gone: &BTreeSet<Ipv4Addr>,
+    local: &BTreeSet<Ipv4Addr>,
+) -> io::Result<()> {
+    let mut endpoints = conntrack::forget_gone(gone).await?;
+    endpoints.retain(|endpoint| {
+        local.contains(endpoint.local.ip()) && !gone.contains(endpoint.local.ip())
+    });
     provoke(endpoints)
 }
 
@@ -41,10 +45,7 @@ pub(crate) async fn requests_to(
     silent: &BTreeSet<Ipv4Addr>,
     local: &BTreeSet<Ipv4Addr>,
 ) -> io::Result<()> {
-    let mut clients = BTreeSet::new();
-    for task in silent {
-        clients.extend(conntrack::clients_of(*task).await?);
-    }
+    let mut clients: BTreeSet<_> = conntrack::clients_of(silent).await?.into_iter().collect();
     clients.retain(|client| local.contains(client.local.ip()));
     if clients.is_empty() {
         return Ok(());
@@ -60,9 +61,7 @@ pub(crate) async fn requests_to(
             .get(client)
             .is_some_and(|one| is_idle(one, silence))
     });
-    for task in silent {
-        conntrack::forget_clients(*task, &clients).await?;
-    }
+    conntrack::forget_clients(silent, &clients).await?;
     provoke(clients.into_iter().collect::<Vec<_>>())
 }
 

@@ -1,7 +1,7 @@
 //! The connections of a task that is about to stop.
 
 use muster_lab::require;
-use muster_network::Drain;
+use muster_network::Drains;
 
 use super::{
     between_hosts::{CLIENT, TwoHosts, task},
@@ -25,8 +25,8 @@ fn late_connections_hold_up_a_leaving_task() {
     two.cluster.leaving.insert(leaves);
     let node = &two.nodes[1];
     node.follow(two.cluster.view(1));
-    let mut drain = Drain::default();
-    let mut check = || node.check(&mut drain, leaves);
+    let mut drains = Drains::default();
+    let mut check = || node.check(&mut drains, two.cluster.view(1));
     assert_eq!(check(), 1, "late connections may come");
 
     assert_eq!(client.request(leaves).expect("it responds").server, stays);
@@ -71,7 +71,7 @@ fn only_closed_connections_through_a_virtual_address_are_forgotten_before_a_stop
 fn a_drain_leaves_no_closed_connection_to_the_engine() {
     require!(present());
     let server = task(0, 2);
-    let two = TwoHosts::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(0, server)]);
     });
@@ -80,7 +80,43 @@ fn a_drain_leaves_no_closed_connection_to_the_engine() {
     let mut connection = client.connect(virtual_address(0, 1)).expect("it responds");
     connection.request().expect("it responds");
     connection.abort().expect("it is open");
-    let mut drain = Drain::default();
-    assert!((0..10_000).any(|_| two.nodes[0].check(&mut drain, server) == 0));
+    two.cluster.leaving.insert(server);
+    let mut drains = Drains::default();
+    assert!((0..10_000).any(|_| two.nodes[0].check(&mut drains, two.cluster.view(0)) == 0));
     assert_eq!(two.nodes[0].forget_closed(server), 0);
+}
+
+#[muster_lab::test(gate)]
+fn a_task_stops_at_once_only_if_nobody_could_connect_late() {
+    require!(present());
+    let stays = task(0, 2);
+    let leaves = task(0, 3);
+    let mut two = TwoHosts::new(|cluster| {
+        cluster.network().nodes = vec![0];
+        cluster.service(0, &[(0, stays), (0, leaves)]);
+    });
+    let client = two.task(0, CLIENT);
+    let _tasks = [two.task(0, 2), two.task(0, 3)];
+    two.cluster.leaving.insert(leaves);
+    two.cluster.services[0].tasks[1].is_ready = false;
+    two.apply();
+    let first_check = |view| two.nodes[0].check(&mut Drains::default(), view);
+    client.request(virtual_address(0, 1)).expect("it responds");
+    assert_eq!(first_check(two.cluster.view(0)), 0);
+
+    let mut larger = two.cluster.clone();
+    larger.networks[0].nodes.push(1);
+    assert_eq!(first_check(larger.view(0)), 1, "another node has old rules");
+
+    let mut view = two.cluster.view(0);
+    view.services[0].virtual_address = None;
+    assert_eq!(first_check(view), 1, "clients have resolved its address");
+
+    let direct = client.connect(leaves).expect("it responds");
+    direct.close().expect("it is open");
+    assert_eq!(
+        first_check(two.cluster.view(0)),
+        1,
+        "a client knows its address"
+    );
 }

@@ -1,16 +1,17 @@
 //! One node's plumbing on a test host. A thread in the host's network namespace runs it.
 
-use std::{net::Ipv4Addr, sync::mpsc, time::Duration};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::mpsc, time::Duration};
 
 use futures_util::{FutureExt, future::LocalBoxFuture};
 use muster_lab::{hosts::Hosts, namespace::NetworkNamespace};
 use muster_network::{
-    Drain, Flows, View, conntrack,
+    Drains, Flows, View,
+    conntrack::{self, IncomingFlows},
     plumbing::{ApplyOutcome, Plumbing},
 };
 use tokio::{
     sync::mpsc::{UnboundedSender, unbounded_channel},
-    time::{interval, timeout},
+    time::{Instant, interval, timeout},
 };
 
 use super::cluster::node_id;
@@ -84,18 +85,14 @@ impl Node {
     }
 
     pub(crate) fn connections_to(&self, address: Ipv4Addr) -> usize {
-        self.call(move |_| conntrack::connections_to(address).boxed_local())
-            .expect("the kernel responds")
+        self.call(move |_| flows_to(address).boxed_local())
+            .connections_to(address)
     }
 
     pub(crate) fn wait_for_no_connection_to(&self, address: Ipv4Addr) {
         let wait = async move {
             let mut ticker = interval(Duration::from_millis(20));
-            while conntrack::connections_to(address)
-                .await
-                .expect("a response")
-                > 0
-            {
+            while flows_to(address).await.connections_to(address) > 0 {
                 ticker.tick().await;
             }
         };
@@ -103,22 +100,28 @@ impl Node {
             .expect("the connections close");
     }
 
-    /// Checks the connections of a leaving task. Returns the number of those that hold it up.
-    pub(crate) fn check(&self, drain: &mut Drain, address: Ipv4Addr) -> usize {
-        let mut taken = std::mem::take(drain);
-        let check = async move { (taken.check(&[address]).await, taken) };
-        let (open, taken) = self.call(|_| check.boxed_local());
-        *drain = taken;
-        open
+    /// Makes the next check of the leaving tasks without waiting for its time. Returns the number of connections
+    /// that hold them up.
+    pub(crate) fn check(&self, drains: &mut Drains, view: View) -> usize {
+        let mut taken = std::mem::take(drains);
+        let check = async move {
+            let now = taken.next_check().unwrap_or_else(Instant::now);
+            taken.check(&view, now).await;
+            taken
+        };
+        *drains = self.call(|_| check.boxed_local());
+        drains.connections().values().sum()
     }
 
     pub(crate) fn forget_closed(&self, address: Ipv4Addr) -> usize {
-        self.call(move |_| conntrack::forget_closed(address).boxed_local())
+        let forget = async move { flows_to(address).await.forget_closed(address).await };
+        self.call(|_| forget.boxed_local())
             .expect("the kernel responds")
     }
 
     pub(crate) fn forget_unreplied(&self, address: Ipv4Addr) -> usize {
-        self.call(move |_| conntrack::forget_unreplied(address).boxed_local())
+        let forget = async move { conntrack::forget_unreplied(&BTreeSet::from([address])).await };
+        self.call(|_| forget.boxed_local())
             .expect("the kernel responds")
     }
 
@@ -141,9 +144,15 @@ impl Node {
     }
 
     pub(crate) fn forget_udp(&self, address: Ipv4Addr) -> usize {
-        self.call(move |_| conntrack::forget_udp(address).boxed_local())
+        let forget = async move { conntrack::forget_udp(&BTreeSet::from([address])).await };
+        self.call(|_| forget.boxed_local())
             .expect("the kernel responds")
     }
+}
+
+async fn flows_to(address: Ipv4Addr) -> IncomingFlows {
+    let flows = IncomingFlows::list(&BTreeSet::from([address])).await;
+    flows.expect("the kernel responds")
 }
 
 async fn remove_all(plumbing: &mut Plumbing) -> Result<(), String> {
