@@ -2,8 +2,9 @@
 
 use std::io;
 
-use muster_lab::{hosts::Hosts, require};
+use muster_lab::{hosts::Hosts, require, wait};
 use muster_network::tap;
+use muster_types::network::Presence;
 
 use super::{
     cluster::{Cluster, at, gateway, network_id, node_id, virtual_address},
@@ -177,6 +178,34 @@ fn a_connection_without_a_response_moves_to_another_task() {
         }
         let response = pending.join().expect("the client finishes");
         assert_eq!(response.expect("a response").server, server.address);
+    });
+}
+
+/// The host rejects a repeated SYN that keeps its translation to a lost task, and the client ignores that reset.
+#[muster_lab::test(full)]
+fn a_connection_that_was_rejected_for_a_lost_task_moves_to_another_task() {
+    require!(present());
+    let lost = task(1, 3);
+    let alive = task(0, 2);
+    let mut two = TwoHosts::new(|cluster| {
+        cluster.network();
+        cluster.service(0, &[(1, lost), (0, alive)]);
+        cluster.services[0].tasks[1].is_ready = false;
+    });
+    let client = two.task(0, CLIENT);
+    let _server = two.task(0, 2);
+    let tasks = &mut two.cluster.services[0].tasks;
+    tasks[0].is_ready = false;
+    tasks[0].presence = Presence::Gone;
+    tasks[1].is_ready = true;
+    std::thread::scope(|scope| {
+        let pending = scope.spawn(|| client.request(virtual_address(0, 1)));
+        wait::until("a repeated SYN", || client.has_counted("RetransSegs"));
+        two.nodes[0].follow(two.cluster.view(0));
+        wait::until("the host's reset", || client.has_counted("InSegs"));
+        assert_eq!(two.nodes[0].forget_unreplied(lost), 1);
+        let response = pending.join().expect("the client finishes");
+        assert_eq!(response.expect("a response").server, alive);
     });
 }
 

@@ -2,6 +2,7 @@
 //! name and the client's address.
 
 use std::{
+    fs,
     io::{self, BufRead, BufReader, Write},
     net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket},
     thread,
@@ -142,6 +143,23 @@ impl Container {
                 (response.server == server).then_some(connection)
             })
             .unwrap_or_else(|| panic!("{server} gets no connections for {to}"))
+    }
+
+    /// Succeeds if this TCP counter of the container is above zero. The error has all counters.
+    pub(crate) fn has_counted(&self, counter: &str) -> Result<(), String> {
+        let read = || fs::read_to_string("/proc/thread-self/net/snmp");
+        let counters = NetworkNamespace::named(&self.namespace).within(read);
+        let counters = counters.expect("the kernel has counters");
+        let lines: Vec<&str> = counters
+            .lines()
+            .filter(|line| line.starts_with("Tcp:"))
+            .collect();
+        let mut pairs = lines[0].split(' ').zip(lines[1].split(' '));
+        if pairs.any(|(name, value)| name == counter && value != "0") {
+            Ok(())
+        } else {
+            Err(lines.join("\n"))
+        }
     }
 
     pub(crate) fn udp(&self, to: Ipv4Addr) -> UdpSocket {
