@@ -118,12 +118,45 @@ pub(crate) struct Files(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
-    /// Names of the files that each task needs. Files are created and removed under this lock.
-    needed: Mutex<BTreeMap<TaskId, BTreeSet<String>>>,
+    /// Files are created and removed under this lock.
+    needed: Mutex<NeededFiles>,
     /// `None` while there is no session.
     manager: watch::Sender<Option<DispatcherClient<Channel>>>,
     /// One file is fetched at a time, so tasks with the same secret fetch it once.
     turn: tokio::sync::Mutex<()>,
+}
+
+/// The names of the files that tasks need.
+#[derive(Debug, Default)]
+struct NeededFiles {
+    by_task: BTreeMap<TaskId, BTreeSet<String>>,
+    /// The number of tasks that need each file.
+    task_counts: BTreeMap<String, usize>,
+    /// A removal has failed, so the directory has files that no task needs.
+    has_leftovers: bool,
+}
+
+impl NeededFiles {
+    fn add(&mut self, task: TaskId, name: String) {
+        if self.by_task.entry(task).or_default().insert(name.clone()) {
+            *self.task_counts.entry(name).or_default() += 1;
+        }
+    }
+
+    /// Forgets the task, and returns the files that no other task needs.
+    fn remove(&mut self, task: TaskId) -> Vec<String> {
+        let mut unused = Vec::new();
+        for name in self.by_task.remove(&task).unwrap_or_default() {
+            match self.task_counts.get_mut(&name) {
+                Some(count) if *count > 1 => *count -= 1,
+                Some(_) | None => {
+                    self.task_counts.remove(&name);
+                    unused.push(name);
+                }
+            }
+        }
+        unused
+    }
 }
 
 /// Queries the manager of the session that is current when credentials are needed. A pull can wait minutes for
@@ -155,7 +188,7 @@ impl Files {
         }))
     }
 
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<TaskId, BTreeSet<String>>> {
+    fn locked(&self) -> MutexGuard<'_, NeededFiles> {
         self.0.needed.locked()
     }
 
@@ -179,11 +212,10 @@ impl Files {
 
     /// Keeps the files of a task until it finishes.
     pub(crate) fn attach(&self, assignment: &Assignment) {
-        let spec = &assignment.template.spec.container;
-        if !spec.files.is_empty() {
-            let task = assignment.task_id;
-            let names = entries(spec).map(|parts| name(task, parts)).collect();
-            self.locked().insert(task, names);
+        let task = assignment.task_id;
+        let mut needed = self.locked();
+        for parts in entries(&assignment.template.spec.container) {
+            needed.add(task, name(task, parts));
         }
     }
 
@@ -237,7 +269,7 @@ impl Files {
     /// A blocking write outlives its caller, so the task may have finished. Nothing would remove the file then.
     fn write(&self, task: TaskId, path: &Path, content: &[u8], file: &FileMount) -> io::Result<()> {
         let needed = self.locked();
-        if needed.contains_key(&task) {
+        if needed.by_task.contains_key(&task) {
             memory::write(path, content, file)?;
         }
         Ok(())
@@ -270,32 +302,38 @@ impl Files {
     /// Removes the files that only this task used. Its container has exited.
     pub(crate) fn release(&self, task: TaskId) {
         let mut needed = self.locked();
-        if needed.remove(&task).is_some() {
-            self.remove_others(&needed);
+        for name in needed.remove(task) {
+            let removal = memory::remove(&self.0.dir.join(name));
+            needed.has_leftovers |=
+                removal.is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
+        }
+        if needed.has_leftovers {
+            self.remove_others(&mut needed);
         }
     }
 
     /// Removes files of tasks that this agent does not know, which an earlier daemon left.
     pub(crate) fn clean_up(&self) {
-        self.remove_others(&self.locked());
+        self.remove_others(&mut self.locked());
     }
 
     /// Removes everything, because the node leaves its cluster.
     pub(crate) fn clear(&self) {
-        self.locked().clear();
+        *self.locked() = NeededFiles::default();
         self.clean_up();
         // Fails if there is no directory, or if something else is in it.
         let _ = std::fs::remove_dir(&self.0.dir);
     }
 
-    fn remove_others(&self, needed: &BTreeMap<TaskId, BTreeSet<String>>) {
-        let is_needed = |name: &str| needed.values().any(|names| names.contains(name));
-        match memory::retain(&self.0.dir, is_needed) {
+    fn remove_others(&self, needed: &mut NeededFiles) {
+        let removal = memory::retain(&self.0.dir, |name| needed.task_counts.contains_key(name));
+        needed.has_leftovers = match removal {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(%error, dir = %self.0.dir.display(), "cannot remove secrets that no task uses");
+                true
             }
-            Ok(()) | Err(_) => {}
-        }
+            Ok(()) | Err(_) => false,
+        };
     }
 }
 
@@ -372,6 +410,25 @@ mod tests {
         assert!(missing.starts_with("waits for secret db: "), "{missing}");
         files.clear();
         assert!(!dir.exists());
+    }
+
+    #[test]
+    fn the_end_of_a_task_examines_only_its_own_files() {
+        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let dir = memory.path().join("files");
+        let id = TaskId::from_bits(1);
+        let [own, unknown] = [1, 2].map(|revision| dir.join(name_of_part(id, &secret(revision))));
+        for path in [&own, &unknown] {
+            memory::write(path, b"hunter2", &secret(1)).unwrap();
+        }
+        let files = Files::new(dir);
+        // A restarted agent attaches a task when it reads the record, and again before the start.
+        for _ in 0..2 {
+            files.attach(&task(1, &secret(1)));
+        }
+        files.release(id);
+        assert!(!own.exists());
+        assert!(unknown.exists(), "the directory was listed");
     }
 
     #[test]

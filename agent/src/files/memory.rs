@@ -65,7 +65,8 @@ fn write_tree(path: &Path, tree: &Tree) -> io::Result<()> {
         .inspect_err(|_| drop(remove(&temporary)))
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+/// Removes a file or a tree.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         fs::remove_dir_all(path)
     } else {
