@@ -66,6 +66,11 @@ struct NetworkTable {
 }
 
 impl NetworkTable {
+    fn is_listed(&self, task: TaskId) -> bool {
+        let mut listed = self.services.values().flat_map(|service| &service.tasks);
+        listed.any(|listed| listed.task_id == task)
+    }
+
     fn forget_finished(&mut self) {
         if self.finished.is_empty() {
             return;
@@ -100,7 +105,7 @@ impl NetworkDelta {
         self.networks_gone.retain(|known| !networks.contains(known));
         self.networks.extend(later.networks);
         self.networks_gone.extend(later.networks_gone);
-        let services: Vec<_> = (later.services.iter().map(key))
+        let services: BTreeSet<_> = (later.services.iter().map(key))
             .chain(later.services_gone.iter().copied())
             .collect();
         self.services
@@ -198,6 +203,29 @@ impl Networks {
         result
     }
 
+    /// Publishes the table's entry of one task. The rest of the view is copied only if a reader still holds it.
+    fn publish_task(&self, table: &NetworkTable, id: TaskId) {
+        let task = table.tasks.get(&id);
+        self.wanted.send_if_modified(|wanted| {
+            let published = &wanted.view.tasks;
+            let position = published.partition_point(|other| other.task_id < id);
+            let before = published.get(position).filter(|other| other.task_id == id);
+            if before == task {
+                return false;
+            }
+            let was_published = before.is_some();
+            let tasks = &mut Arc::make_mut(&mut wanted.view).tasks;
+            if was_published {
+                tasks.remove(position);
+            }
+            if let Some(task) = task {
+                tasks.insert(position, task.clone());
+            }
+            wanted.number += 1;
+            true
+        });
+    }
+
     /// Applies a message of the managers. Returns the whole list after a change.
     pub(crate) fn apply(&self, extent: Extent, delta: NetworkDelta) -> Option<NetworkList> {
         if extent == Extent::Difference && delta == NetworkDelta::default() {
@@ -219,9 +247,9 @@ impl Networks {
             table
                 .networks
                 .retain(|id, _| !delta.networks_gone.contains(id));
-            table
-                .services
-                .retain(|key, _| !delta.services_gone.contains(key));
+            for key in &delta.services_gone {
+                table.services.remove(key);
+            }
             NetworkList {
                 networks: table.networks.values().cloned().collect(),
                 services: table.services.values().cloned().collect(),
@@ -245,7 +273,9 @@ impl Networks {
             is_leaving: false,
             checks_own_name: checks_own_name(assignment),
         };
-        self.change(|table| table.tasks.insert(task.task_id, task));
+        let mut table = self.table.locked();
+        table.tasks.insert(assignment.task_id, task);
+        self.publish_task(&table, assignment.task_id);
         self.wanted.borrow().number
     }
 
@@ -301,11 +331,7 @@ impl Networks {
     /// Sends new connections to other tasks from now on. The future resolves once no connection to
     /// the task remains.
     pub(crate) fn drain(&self, task: TaskId) -> impl Future<Output = ()> + Send + use<> {
-        let is_attached = self.has(task)
-            && self.change(|table| {
-                let task = table.tasks.get_mut(&task);
-                task.map(|task| task.is_leaving = true).is_some()
-            });
+        let is_attached = self.mark_leaving(task);
         let status = self.status.clone().filter(|_| is_attached);
         async move {
             let Some(mut status) = status else { return };
@@ -319,6 +345,17 @@ impl Networks {
                 std::future::pending().await
             }
         }
+    }
+
+    /// Returns false if the task is in no network.
+    fn mark_leaving(&self, id: TaskId) -> bool {
+        let mut table = self.table.locked();
+        let Some(task) = table.tasks.get_mut(&id) else {
+            return false;
+        };
+        task.is_leaving = true;
+        self.publish_task(&table, id);
+        true
     }
 
     /// Returns once a draining task gets no new connections, and its address carries none for other tasks.
@@ -348,8 +385,15 @@ impl Networks {
 
     /// Notes that the task's container does not run any more.
     pub(crate) fn finish(&self, task: TaskId) {
-        if self.has(task) {
-            self.change(|table| table.finished.insert(task));
+        let mut table = self.table.locked();
+        if !table.tasks.contains_key(&task) {
+            return;
+        }
+        if table.is_listed(task) {
+            table.finished.insert(task);
+        } else {
+            table.tasks.remove(&task);
+            self.publish_task(&table, task);
         }
     }
 

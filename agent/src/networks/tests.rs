@@ -136,6 +136,35 @@ fn differences_add_up_and_a_complete_message_replaces() {
 }
 
 #[test]
+fn the_steps_of_a_task_copy_no_service() {
+    let networks = Networks::new(NODE, NetworkList::default(), None);
+    networks.apply(Extent::Complete, delta(&[1], &[(1, 5), (1, 6)]));
+    let wanted = networks.wanted();
+    let services = wanted.borrow().view.services.as_ptr();
+    let mut number = wanted.borrow().number;
+    let mut expect = |expected: &[(u128, bool)]| {
+        let wanted = wanted.borrow();
+        let tasks = wanted.view.tasks.iter();
+        let tasks: Vec<_> = tasks
+            .map(|task| (task.task_id.bits(), task.is_leaving))
+            .collect();
+        assert_eq!(tasks, expected);
+        assert_eq!(wanted.view.services.as_ptr(), services);
+        number += 1;
+        assert_eq!(wanted.number, number);
+    };
+    networks.attach(&assignment(8));
+    expect(&[(8, false)]);
+    networks.attach(&assignment(7));
+    networks.attach(&assignment(7));
+    expect(&[(7, false), (8, false)]);
+    drop(networks.drain(TaskId::from_bits(8)));
+    expect(&[(7, false), (8, true)]);
+    networks.finish(TaskId::from_bits(7));
+    expect(&[(8, true)]);
+}
+
+#[test]
 fn merged_changes_have_the_effect_of_both() {
     let mut merged = delta(&[1, 2], &[(1, 5)]);
     merged.merge(NetworkDelta {
