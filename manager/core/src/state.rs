@@ -346,7 +346,7 @@ impl State {
 
     #[must_use]
     pub fn file_named(&self, kind: FileKind, name: &str) -> Option<&StoredFile> {
-        self.files_of(kind).find(|file| file.spec.name == name)
+        self.files.named(kind, name)
     }
 
     /// Returns the secrets or the configs in order of id.

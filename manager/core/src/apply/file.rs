@@ -231,8 +231,7 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
 }
 
 pub(super) fn check_room(state: &State, content: &SealedContent) -> Result<(), Rejection> {
-    let held = state.files.rows().flat_map(|file| file.revisions.values());
-    let bytes: usize = held.map(|content| content.bytes().len()).sum();
+    let bytes = state.files.bytes();
     if bytes.saturating_add(content.bytes().len()) > ALL_MIB_MAX << 20 {
         return Err(Rejection::NoRoomForFiles {
             max_mib: ALL_MIB_MAX,
