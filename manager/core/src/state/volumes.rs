@@ -4,7 +4,10 @@
 //! Only `put` and `remove` may change a volume's node or content, because they keep the index `unmarked` in step.
 
 use muster_types::version::Version;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use muster_types::{
     backup::BackupSettings,
@@ -74,6 +77,18 @@ impl Volumes {
     /// Returns the names under which any node has a volume, in order.
     pub fn reported_names(&self) -> impl Iterator<Item = &str> {
         self.copies.keys().map(String::as_str)
+    }
+
+    /// Returns those of the [reported names](Self::reported_names) that begin with `prefix`.
+    pub(crate) fn reported_names_with_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a str> {
+        let from_prefix = (Bound::Included(prefix), Bound::Unbounded);
+        let copies = self.copies.range::<str, _>(from_prefix);
+        copies
+            .map(|(name, _)| name.as_str())
+            .take_while(move |name| name.starts_with(prefix))
     }
 
     pub fn copies(&self, name: &str) -> impl Iterator<Item = (NodeId, VolumeCopy)> + use<'_> {

@@ -3,22 +3,30 @@
 //! A pinned volume has its stack in its labels. Other volumes have no row, so the state remembers the first stack that
 //! has mounted each of them. It forgets the owner once no service or task mounts the volume, and no node has a copy.
 
-use std::collections::BTreeSet;
+use std::{
+    borrow::Cow,
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use muster_types::{mount::MountSource, service::ServiceSpec, stack::owner};
+use muster_types::{
+    container::ContainerSpec, mount::MountSource, service::ServiceSpec, stack::owner,
+};
 
 use crate::migrate::replay;
 use crate::state::State;
 
 /// Fills in the placeholder whose value is known before a task exists.
 pub(crate) fn volume_name(spec: &ServiceSpec, source: &str) -> String {
-    fill_service_name(&spec.name, source)
+    fill_service_name(&spec.name, source).into_owned()
 }
 
-fn fill_service_name(service: &str, source: &str) -> String {
-    source
-        .replace(' ', "")
-        .replace("{{.Service.Name}}", service)
+fn fill_service_name<'a>(service: &str, source: &'a str) -> Cow<'a, str> {
+    if !source.contains([' ', '{']) {
+        return Cow::Borrowed(source);
+    }
+    let source = source.replace(' ', "");
+    Cow::Owned(source.replace("{{.Service.Name}}", service))
 }
 
 /// Returns whether `pattern` may become `name` when its placeholders are filled in. Only the text before the first
@@ -66,13 +74,62 @@ fn source_name(source: &MountSource) -> Option<&str> {
     }
 }
 
-/// Returns whether any task mounts the volume. The node of a removed service's task may not have reported its copy yet.
-fn is_mounted_by_task(state: &State, name: &str) -> bool {
-    state.tasks().any(|task| {
-        let mounts = task.template.spec.container.mounts.iter();
-        let mut sources = mounts.filter_map(|mount| source_name(&mount.source));
-        sources.any(|source| fill_service_name(&task.service_name, source) == name)
-    })
+/// Returns the names of the volumes that a container of the service mounts.
+fn mounted_names<'a>(
+    service: &'a str,
+    container: &'a ContainerSpec,
+) -> impl Iterator<Item = Cow<'a, str>> {
+    let mounts = container.mounts.iter();
+    mounts
+        .filter_map(|mount| source_name(&mount.source))
+        .map(move |source| fill_service_name(service, source))
+}
+
+/// Returns the volumes that services or tasks mount. The node of a removed service's task may not have reported its
+/// copy yet.
+fn all_mounted_names(state: &State) -> BTreeSet<Cow<'_, str>> {
+    let of_services = state
+        .services()
+        .flat_map(|service| mounted_names(&service.spec.name, &service.spec.task.container));
+    let of_tasks = state
+        .tasks()
+        .flat_map(|task| mounted_names(&task.service_name, &task.template.spec.container));
+    of_services.chain(of_tasks).collect()
+}
+
+/// Returns whether a node has reported a volume that the pattern [can become](can_become).
+fn has_copy(state: &State, pattern: &str) -> bool {
+    let prefix = pattern.split_once("{{").map_or(pattern, |(start, _)| start);
+    let mut names = state.volumes().reported_names_with_prefix(prefix);
+    names.any(|name| can_become(pattern, name))
+}
+
+/// Returns the volumes without an owner that stacks mount under their own prefix, each with the first of these stacks.
+fn new_owners(state: &State) -> BTreeMap<String, String> {
+    let mut owners = BTreeMap::new();
+    for spec in state.services().map(|service| &service.spec) {
+        for name in mounted_names(&spec.name, &spec.task.container) {
+            if !state.volumes().owners.contains_key(&*name)
+                && let Some(stack) = owner(&spec.labels)
+                && name.starts_with(&format!("{stack}_"))
+            {
+                owners
+                    .entry(name.into_owned())
+                    .or_insert_with(|| stack.to_owned());
+            }
+        }
+    }
+    owners
+}
+
+/// Returns the volumes with an owner that nothing mounts and no node has.
+fn vanished_volumes(state: &State) -> Vec<String> {
+    let mounted = LazyCell::new(|| all_mounted_names(state));
+    let names = state.volumes().owners.keys();
+    names
+        .filter(|name| !has_copy(state, name) && !mounted.contains(name.as_str()))
+        .cloned()
+        .collect()
 }
 
 /// Records the volumes that stacks mount under their own prefix, and forgets those that are gone.
@@ -80,27 +137,10 @@ pub(crate) fn follow_mounts(state: &mut State) {
     if !replay::records_owners_of_volumes(state) {
         return;
     }
-    let volumes = state.volumes();
-    let mut owners = volumes.owners.clone();
-    let mut mounted = BTreeSet::new();
-    for spec in state.services().map(|service| &service.spec) {
-        let mounts = spec.task.container.mounts.iter();
-        for source in mounts.filter_map(|mount| source_name(&mount.source)) {
-            let name = volume_name(spec, source);
-            if let Some(stack) = owner(&spec.labels)
-                && name.starts_with(&format!("{stack}_"))
-            {
-                owners.entry(name.clone()).or_insert(stack.to_owned());
-            }
-            mounted.insert(name);
-        }
+    for name in vanished_volumes(state) {
+        state.volumes_mut().owners.remove(&name);
     }
-    owners.retain(|name, _| {
-        mounted.contains(name)
-            || volumes.reported_names().any(|copy| can_become(name, copy))
-            || is_mounted_by_task(state, name)
-    });
-    if owners != volumes.owners {
-        state.volumes_mut().owners = owners;
+    for (name, stack) in new_owners(state) {
+        state.volumes_mut().owners.insert(name, stack);
     }
 }
