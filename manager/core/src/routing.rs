@@ -27,6 +27,7 @@ use muster_types::{
 
 use crate::{
     rejection::{ROUTES_MAX, RoutingError},
+    services::sidecar_owners::SidecarOwners,
     state::State,
 };
 
@@ -140,6 +141,7 @@ pub fn services_with(
     let is_labelled = |spec: &&ServiceSpec| settings.traefik_labels && spec.enables_traefik();
     let middlewares = labelled_middlewares(state, settings);
     let retained = transition::all_retained(state);
+    let sidecar_owners = SidecarOwners::new(state);
     let mut routed = BTreeMap::new();
     for service in state.services() {
         let own = service
@@ -173,7 +175,7 @@ pub fn services_with(
                     name,
                     rules,
                     split,
-                    update: transition::guarded_update(state, service),
+                    update: transition::guarded_update(state, &sidecar_owners, service),
                     ..RoutedService::default()
                 },
             );
@@ -182,7 +184,7 @@ pub fn services_with(
     if settings.traefik_labels {
         traefik::close_shadowed(&mut routed);
     }
-    transition::add_updating_authenticators(state, &mut routed);
+    transition::add_updating_authenticators(state, &sidecar_owners, &mut routed);
     crate::cluster::access::add_route(state, &mut routed);
     routed
 }

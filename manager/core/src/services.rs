@@ -9,4 +9,5 @@ pub mod memory;
 pub mod predicates;
 pub mod progress;
 pub mod runs;
+pub mod sidecar_owners;
 pub(crate) mod task_steps;

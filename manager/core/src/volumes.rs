@@ -28,6 +28,7 @@ pub mod writers;
 
 use std::{
     borrow::Cow,
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -120,7 +121,8 @@ fn upcoming_where(state: &State, is_wanted: fn(&ServiceSpec) -> bool) -> Vec<Cow
         .flat_map(|release| release.services.values())
         .map(|service| &service.spec)
         .collect();
-    let replaced: BTreeSet<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
+    let names = specs.iter().map(|spec| spec.name.as_str());
+    let replaced = LazyCell::new(|| names.collect::<BTreeSet<&str>>());
     let has_mounts = |spec: &ServiceSpec| !spec.task.container.mounts.is_empty() && is_wanted(spec);
     let drafted = specs
         .iter()

@@ -17,6 +17,7 @@ use muster_core::{
     cluster::{lease_timing::LeaseTiming, liveness::ClusterView},
     plan::shutdown,
     rejection::Rejection,
+    services::sidecar_owners::SidecarOwners,
     state::{CommandOutcome, State},
     volumes::{
         operations::standbys,
@@ -499,10 +500,12 @@ impl Session {
                 let orders = assign::orders(state, node)?;
                 let ingress = self.views.ingress(state, &down, &shutting_down);
                 let mut view = View::of(state, node, &down, &shutting_down, ingress);
+                let sidecar_owners = SidecarOwners::new(state);
                 for (task, assignment) in &mut view.assignments {
-                    let awaited = assign::awaited_ports::of(state, *task, |predecessor| {
-                        self.seated.listeners_of(predecessor)
-                    });
+                    let awaited =
+                        assign::awaited_ports::of(state, &sidecar_owners, *task, |predecessor| {
+                            self.seated.listeners_of(predecessor)
+                        });
                     assignment.awaited_ports = awaited.unwrap_or_default();
                 }
                 self.debounce.hold_for(views::interval(state));

@@ -13,12 +13,13 @@ use muster_types::{
     task_state::TaskState,
 };
 
-use crate::{routing::transition, state::State};
+use crate::{services::sidecar_owners::SidecarOwners, state::State};
 
 /// `listeners_of` returns what the node of a task has reported about it.
 #[must_use]
 pub fn of(
     state: &State,
+    sidecar_owners: &SidecarOwners<'_>,
     task: TaskId,
     listeners_of: impl FnOnce(&Task) -> TaskListeners,
 ) -> Option<AwaitedPorts> {
@@ -60,7 +61,7 @@ pub fn of(
             awaited.undecided.insert(port.target);
         }
     }
-    (!awaited.is_empty() && !transition::has_sidecar(state, service)).then_some(awaited)
+    (!awaited.is_empty() && !sidecar_owners.contains(service)).then_some(awaited)
 }
 
 /// Returns the port of the predecessor's container that was published at the same port of the hosts.

@@ -15,7 +15,10 @@ use muster_types::{
     version::TemplateVersion,
 };
 
-use crate::{services::predicates, state::State};
+use crate::{
+    services::{predicates, sidecar_owners::SidecarOwners},
+    state::State,
+};
 
 /// Returns the route of the spec with the same host and path.
 pub(crate) fn counterpart<'a>(spec: &'a ServiceSpec, route: &Route) -> Option<&'a Route> {
@@ -25,24 +28,16 @@ pub(crate) fn counterpart<'a>(spec: &'a ServiceSpec, route: &Route) -> Option<&'
         .find(|other| (&other.host, &other.path) == (&route.host, &route.path))
 }
 
-/// A sidecar may serve the routes and ports of the service, and it waits until the service is ready.
-pub(crate) fn has_sidecar(state: &State, service: &Service) -> bool {
-    let revision = owner(&service.spec.labels).and_then(|stack| state.stack(stack)?.latest());
-    let planned = revision
-        .iter()
-        .flat_map(|revision| revision.release.services.values());
-    let mut specs = planned
-        .map(|other| &other.spec)
-        .chain(state.services().map(|other| &other.spec));
-    specs.any(|other| other.task.network_owner() == Some(&service.spec.name))
-}
-
-pub(super) fn guarded_update(state: &State, service: &Service) -> Option<GuardedUpdate> {
+pub(super) fn guarded_update(
+    state: &State,
+    sidecar_owners: &SidecarOwners<'_>,
+    service: &Service,
+) -> Option<GuardedUpdate> {
     service
         .rollout
         .as_ref()
         .filter(|rollout| rollout.state.may_roll_back() && service.previous.is_some())?;
-    if has_sidecar(state, service) {
+    if sidecar_owners.contains(service) {
         return None;
     }
     let exempt = state.tasks_of_service(service.id).filter(|task| {
@@ -56,6 +51,7 @@ pub(super) fn guarded_update(state: &State, service: &Service) -> Option<Guarded
 /// An authentication service needs no route of its own to take routes offline.
 pub(super) fn add_updating_authenticators(
     state: &State,
+    sidecar_owners: &SidecarOwners<'_>,
     routed: &mut BTreeMap<ServiceId, RoutedService>,
 ) {
     let asked = routed
@@ -65,7 +61,7 @@ pub(super) fn add_updating_authenticators(
     let asked: BTreeMap<_, _> = asked.map(|service| (service.id, service)).collect();
     for (service, update) in asked
         .into_values()
-        .filter_map(|service| Some((service, guarded_update(state, service)?)))
+        .filter_map(|service| Some((service, guarded_update(state, sidecar_owners, service)?)))
     {
         routed.entry(service.id).or_insert_with(|| RoutedService {
             name: service.spec.name.clone(),

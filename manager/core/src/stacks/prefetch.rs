@@ -3,7 +3,10 @@
 //! The leader sends these to the nodes. They are hints: the scheduler still chooses the node of each task, and a task
 //! fetches an image that its node lacks.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_types::{
     assignment::{Assignment, AwaitedPorts},
@@ -47,9 +50,10 @@ pub fn upcoming_images(view: ClusterView<'_>, stack: &Stack) -> BTreeMap<NodeId,
     }
     let application = Application::of(view.state, stack);
     let home = home::node(view, &application);
+    let at_home = application.services.iter();
+    let at_home: BTreeSet<&str> = at_home.map(|service| service.spec.name.as_str()).collect();
     for spec in specs {
-        let mut at_home = application.services.iter();
-        let is_at_home = at_home.any(|service| service.spec.name == spec.name);
+        let is_at_home = at_home.contains(spec.name.as_str());
         let container = &spec.task.container;
         for node in likely_nodes(view, spec, home.filter(|_| is_at_home)) {
             let of_node = images.entry(node).or_default();

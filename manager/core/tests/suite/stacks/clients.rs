@@ -6,6 +6,7 @@ use muster_core::{
     assign::awaited_ports,
     cluster::problems::{self, LeaderFacts},
     routing::{self, traffic::RouteTraffic},
+    services::sidecar_owners::SidecarOwners,
     volumes::node_name,
 };
 use muster_types::{
@@ -249,8 +250,10 @@ fn a_new_task_waits_for_the_published_ports_of_its_predecessor() {
         observed.stack.run_for(Duration::from_secs(10));
         let state = &observed.stack.world.state;
         let tasks = observed.tasks("web").into_iter();
-        let awaited =
-            tasks.filter_map(|task| awaited_ports::of(state, task.id, |_| listeners(&[80], &[90])));
+        let sidecar_owners = SidecarOwners::new(state);
+        let awaited = tasks.filter_map(|task| {
+            awaited_ports::of(state, &sidecar_owners, task.id, |_| listeners(&[80], &[90]))
+        });
         let expected = AwaitedPorts {
             targets: [81].into(),
             are_required: true,
