@@ -18,6 +18,7 @@ mod driver;
 pub mod home_notes;
 mod limits;
 mod order;
+mod pace;
 mod peers;
 mod plan;
 mod precedence;
@@ -30,6 +31,7 @@ mod verdict;
 pub use self::{
     conflict::{Conflict, PlanNote},
     driver::DeploymentDriver,
+    pace::pass_interval,
     peers::time_for_peers,
     plan::{RollbackRequest, StackPlan, plan_deploy, plan_rollback},
 };

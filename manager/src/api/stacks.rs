@@ -227,6 +227,7 @@ impl stacks_server::Stacks for StacksApi {
             place,
             |touched| touched.stacks || !touched.services.is_empty(),
             show::is_finished,
+            |response: &v1::WatchStackResponse| stacks::pass_interval(response.steps.len()),
             Box::new(move |state, _, down, _| Some(show::progress(state, down, &stack, revision))),
         )))
     }

@@ -65,6 +65,8 @@ pub(super) struct Watch<A> {
     stop: CancellationToken,
     check: WatchCheck<A>,
     is_last: fn(&A) -> bool,
+    /// Returns the time after a check with this result in which news cause no other check.
+    delay_after: fn(&A) -> Duration,
     sent: Option<A>,
     finished: bool,
     _place: OwnedSemaphorePermit,
@@ -77,6 +79,7 @@ impl<A: Clone + PartialEq + Send + 'static> Watch<A> {
         place: OwnedSemaphorePermit,
         concerns: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
         is_last: fn(&A) -> bool,
+        delay_after: fn(&A) -> Duration,
         check: WatchCheck<A>,
     ) -> Streamed<A> {
         let replica = handle.replica.clone();
@@ -91,6 +94,7 @@ impl<A: Clone + PartialEq + Send + 'static> Watch<A> {
             stop: handle.streams.stop().clone(),
             check,
             is_last,
+            delay_after,
             sent: None,
             finished: false,
             _place: place,
@@ -131,6 +135,7 @@ impl<A: Clone + PartialEq + Send + 'static> Watch<A> {
                 return Some(Err(stopping()));
             }
             self.finished = (self.is_last)(&now);
+            self.news.hold_for((self.delay_after)(&now));
             if self.sent.as_ref() != Some(&now) {
                 self.sent = Some(now.clone());
                 return Some(Ok(now));
@@ -230,6 +235,7 @@ fn service(
         |response: &v1::WatchServiceResponse| {
             response.service.is_none() && response.tasks.is_empty()
         },
+        |_| Duration::ZERO,
         Box::new(move |state, closed, down, cause| {
             let progress = judge
                 .as_mut()
@@ -333,6 +339,7 @@ fn node(
         // A task that leaves the node and its replacement belong to any service.
         |_| true,
         |response: &v1::WatchNodeResponse| response.node.is_none(),
+        |_| Duration::ZERO,
         Box::new(move |state, _, down, _| {
             let Some(node) = state.node(id) else {
                 return Some(v1::WatchNodeResponse::default());
@@ -380,6 +387,7 @@ fn moves(
         place,
         move |touched| services.iter().any(|id| touched.services.contains(id)),
         |_| false,
+        |_| Duration::ZERO,
         Box::new(move |state, _, down, _| {
             let (progress, tasks) = judge.progress(state, down);
             Some(v1::WatchMovesResponse {

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_core::{
     cluster::liveness::ClusterView,
     command::Command,
-    stacks::{DeploymentDriver, prefetch},
+    stacks::{DeploymentDriver, pass_interval, prefetch},
     state::CommandOutcome,
 };
 use muster_proto::v1::{
@@ -20,14 +20,14 @@ use muster_raft::{platform::Platform, replica::Replica};
 use muster_types::{id::NodeId, version::Version};
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{ids::RandomIds, leases::Leases};
 use crate::dispatcher::sessions::Sessions;
 
-/// Interval between two checks of the steps in progress.
+/// Interval between two checks of the steps in progress, unless [`pass_interval`] is longer.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between two checks for work that nobody has announced, and the delay after a failed proposal.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -109,11 +109,16 @@ impl Deployer {
         let mut ids = RandomIds(Arc::clone(&self.platform.random));
         let mut sent = SentPrefetches::new();
         let mut prefetch_at = began;
+        let mut pass_at = began;
         while term.is_some() && self.replica.leading() == term {
             if !self.replica.read(DeploymentDriver::has_work) {
                 driver = DeploymentDriver::default();
                 sent.clear();
                 let _timed_out = timeout(IDLE_INTERVAL, self.wake.notified()).await;
+                continue;
+            }
+            if Instant::now() < pass_at {
+                sleep_until(pass_at).await;
                 continue;
             }
             if Instant::now() >= prefetch_at {
@@ -128,6 +133,9 @@ impl Deployer {
                     liveness: &liveness,
                     now,
                 };
+                let active = state.stacks().filter(|stack| stack.is_active());
+                let steps = active.map(|stack| stack.deployment.steps.len()).sum();
+                pass_at = Instant::now() + pass_interval(steps);
                 driver.advance(view, began.elapsed(), &mut ids)
             });
             if commands.is_empty() {
