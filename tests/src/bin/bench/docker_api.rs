@@ -14,7 +14,7 @@ use muster_tests::daemon::{Daemon, Engine};
 use serde_json::{Value, json};
 
 use crate::{
-    idle::{jiffies, resident_mib},
+    idle::{JIFFIES_PER_SECOND, jiffies, resident_mib},
     size, spread,
 };
 
@@ -25,7 +25,6 @@ const POLL: Duration = Duration::from_secs(1);
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Duration of each measurement of CPU time.
 const WINDOW: Duration = Duration::from_secs(20);
-const JIFFIES_PER_SECOND: f64 = 100.0;
 /// Number of times that memory is read during the requests.
 const READINGS: usize = 5;
 

@@ -15,7 +15,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(3);
 /// Unit of the times in /proc/PID/stat. USER_HZ is 100 on every Linux port that Muster is built
 /// for.
-const JIFFIES_PER_SECOND: f64 = 100.0;
+pub(crate) const JIFFIES_PER_SECOND: f64 = 100.0;
 
 pub(crate) fn run(binary: &str, windows: u32) -> anyhow::Result<()> {
     let daemon = Daemon::cluster(binary, Engine::Docker);
