@@ -275,6 +275,7 @@ const CORE_LAYERS: &[&str] = &[
     "cluster::lease_timing",
     "services::predicates",
     "services::constraints",
+    "services::sidecar_owners",
     "images::cleanup",
     "cluster::notifications",
     "volumes",
