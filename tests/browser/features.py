@@ -1,189 +1,41 @@
 """The figures of `bench features`: each feature once through each interface, with a small and a large project.
 
-The environment comes from tests/src/laptop.rs. Not every kernel has netem, so a relay adds the delay of ssh and TLS.
-A step that fails is reported, and the others go on.
+The environment comes from tests/src/laptop.rs. A step that fails is reported, and the others go on.
 """
 
-import asyncio
 import atexit
-import contextlib
 import hashlib
 import io
 import json
 import os
 import platform
+import signal
 import subprocess
 import sys
 import tarfile
-import threading
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from browser import Browser, local_link, muster, until
+import feature_servers as servers
+import feature_steps as steps
+from browser import Browser, local_link, muster
+from feature_servers import HOME, Environment
 
-INTERFACES = sys.argv[1:] or ["host", "ssh", "tls", "docker", "dashboard"]
-# The number of services. The data and the image have as many megabytes, and each service logs LOG_LINES.
-SMALL, LARGE = 2, 20
+# The number of services, and of replicas, routes and tasks of a job. The files and the image have as many megabytes.
+SMALL = int(sys.argv[1])
+LARGE = 10 * SMALL
+INTERFACES = sys.argv[2:]
 LOG_LINES = 500
-ROUND_TRIP_SECONDS = 0.05
-STEP_SECONDS_MAX = 60
-# Steps that would begin later are left out.
-RUN_SECONDS_MAX = 330
-SSHD_PORT, DELAYED_SSH_PORT, ACCESS_PORT, DELAYED_ACCESS_PORT = 2200, 2222, 7443, 17443
-HOME = Path.home()
+FILES_PER_MEGABYTE = 50
+STEP_SECONDS_MAX = 15 * SMALL
 
-# They run in this order, in the project's directory. {p} is its name, and {away} a node that is not its home.
-DEPLOYMENTS = [
-    ("up, first", "muster up"),
-    ("up, unchanged", "muster up"),
-    ("up --dry-run", "VERSION=2 muster up --dry-run"),
-    ("up, all changed", "VERSION=2 muster up"),
-    ("stack rollback", "muster stack rollback {p}"),
-]
-COMMANDS = [
-    ("status", "muster status || [ $? = 1 ]"),
-    ("ps", "muster ps"),
-    ("service ls", "muster service ls"),
-    ("service inspect, all", "muster service inspect {services}"),
-    ("stack ps", "muster stack ps {p}"),
-    ("stack history", "muster stack history {p}"),
-    ("node ls", "muster node ls"),
-    ("route ls", "muster route ls"),
-    ("volume ls", "muster volume ls"),
-    ("cluster check", "muster cluster check || [ $? = 1 ]"),
-    ("audit", "muster audit"),
-    ("events", "muster events --since 1m --until 0s"),
-    ("logs", "muster logs"),
-    ("stats", "muster stats --no-stream"),
-    ("exec", "muster exec s0 true"),
-    ("run", "muster run --rm --no-tty s1 true"),
-    ("cp, in", "muster cp data s0:/data/file"),
-    ("cp, out", "muster cp s0:/data/file copy"),
-    ("image push", "muster image push --archive image.tar {p}:1"),
-    ("secret create", "muster secret create {p}-key compose.yml"),
-    ("service scale", "muster service scale {p}_s1=2"),
-    ("stack backup", "muster stack backup {p}"),
-    ("stack restore", "muster stack restore {p} --yes"),
-    ("volume export", "muster volume export {p}_data --output export.tar"),
-    ("stack move", "muster stack move {p} --to {away}"),
-    ("restart", "muster restart"),
-    ("stop", "muster stop"),
-    ("start", "muster start"),
-]
-DOCKER_COMMANDS = [
-    ("service ls", "docker service ls"),
-    ("service inspect, all", "docker service inspect {services}"),
-    ("stack ps", "docker stack ps {p}"),
-    ("ps", "docker ps"),
-    ("node ls", "docker node ls"),
-    ("volume ls", "docker volume ls"),
-    ("logs", "docker service logs {p}_s0"),
-    ("service scale", "docker service scale --detach {p}_s1=2"),
-]
-PAGES = [
-    ("status", "/"),
-    ("service ls", "/services"),
-    ("stack ps", "/stacks/{p}"),
-    ("node ls", "/nodes"),
-    ("route ls", "/routes"),
-    ("volume ls", "/volumes"),
-    ("cluster check", "/check"),
-    ("audit", "/audit"),
-    ("events", "/events"),
-]
-
-began = time.monotonic()
-# For each feature, the seconds or a word, by interface and size.
-figures = {}
+# For each feature, the seconds by interface and size. A step that has failed has `None`.
+figures: dict[str, dict[tuple[str, int], float | None]] = {}
 
 
-async def forward(reader, writer):
-    """Passes each chunk on after half a round trip. The rate has no limit."""
-    queue = asyncio.Queue()
-
-    async def deliver():
-        with contextlib.suppress(OSError):
-            while True:
-                due, chunk = await queue.get()
-                await asyncio.sleep(due - time.monotonic())
-                if not chunk:
-                    return writer.write_eof()
-                writer.write(chunk)
-                await writer.drain()
-
-    delivery = asyncio.create_task(deliver())
-    with contextlib.suppress(OSError):
-        while chunk := await reader.read(1 << 20):
-            queue.put_nowait((time.monotonic() + ROUND_TRIP_SECONDS / 2, chunk))
-    queue.put_nowait((time.monotonic() + ROUND_TRIP_SECONDS / 2, b""))
-    await delivery
-
-
-def start_relay(port, host, target_port):
-    async def relay(client_reader, client_writer):
-        # TCP's own handshake.
-        await asyncio.sleep(ROUND_TRIP_SECONDS)
-        with contextlib.closing(client_writer), contextlib.suppress(OSError):
-            server_reader, server_writer = await asyncio.open_connection(host, target_port, limit=1 << 20)
-            with contextlib.closing(server_writer):
-                await asyncio.gather(forward(client_reader, server_writer), forward(server_reader, client_writer))
-
-    async def serve():
-        server = await asyncio.start_server(relay, "127.0.0.1", port, limit=1 << 20)
-        await server.serve_forever()
-
-    threading.Thread(target=lambda: asyncio.run(serve()), daemon=True).start()
-
-
-def shell(line, environment=None, directory=HOME):
-    return subprocess.run(
-        ["timeout", str(STEP_SECONDS_MAX), "bash", "-ec", line],
-        cwd=directory,
-        env=os.environ | (environment or {}),
-        capture_output=True,
-        text=True,
-        errors="replace",
-        check=False,
-    )
-
-
-def open_ssh():
-    """Test hosts share their file system, so an sshd on this host reaches the manager's socket."""
-    made = shell("""mkdir -p /run/sshd
-        ssh-keygen -qN '' -t ed25519 -f host_key; ssh-keygen -qN '' -t ed25519 -f user_key
-        echo "* $(<host_key.pub)" >known""")
-    assert made.returncode == 0, made.stderr
-    wrapper = HOME / "ssh"
-    options = f"-F none -i {HOME}/user_key -oUserKnownHostsFile={HOME}/known -oBatchMode=yes"
-    wrapper.write_text(f'#!/bin/sh\nexec /usr/bin/ssh {options} "$@"\n')
-    wrapper.chmod(0o755)
-    server = subprocess.Popen([
-        "/usr/sbin/sshd", "-D", "-f", "/dev/null", "-E", f"{HOME}/sshd.log", "-h", f"{HOME}/host_key",
-        f"-oListenAddress=127.0.0.1:{SSHD_PORT}", f"-oAuthorizedKeysFile={HOME}/user_key.pub",
-        "-oStrictModes=no", "-oPidFile=none", "-oUsePAM=yes",
-        "-o", f"SetEnv=PATH={HOME} HOME={HOME} MUSTER_HOST={os.environ['SOCKET0']}",
-    ])
-    atexit.register(server.kill)
-    start_relay(DELAYED_SSH_PORT, "127.0.0.1", SSHD_PORT)
-    return reachable({"MUSTER_HOST": f"ssh://root@127.0.0.1:{DELAYED_SSH_PORT}"})
-
-
-def open_tls():
-    muster(f"cluster update --access-port {ACCESS_PORT}")
-    token = muster("token create bench --role admin")
-    start_relay(DELAYED_ACCESS_PORT, os.environ["HOST0"], ACCESS_PORT)
-    return reachable({"MUSTER_HOST": f"https://127.0.0.1:{DELAYED_ACCESS_PORT}", "MUSTER_TOKEN": token})
-
-
-def reachable(environment):
-    until(
-        lambda: shell("muster node ls", environment).returncode == 0,
-        lambda: shell("muster node ls", environment).stderr,
-    )
-    return environment
-
-
-def archive(files):
+def archive(files: dict[str, bytes]) -> bytes:
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w") as tar:
         for name, content in files.items():
@@ -193,9 +45,9 @@ def archive(files):
     return output.getvalue()
 
 
-def image_archive(name, size):
+def image_archive(name: str, megabytes: int) -> bytes:
     """Returns an image with one layer for every two megabytes."""
-    layers = {f"{number}.tar": archive({str(number): os.urandom(2 << 20)}) for number in range(size // 2)}
+    layers = {f"{number}.tar": archive({str(number): os.urandom(2 << 20)}) for number in range(megabytes // 2)}
     digests = [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in layers.values()]
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
     config = {"os": "linux", "architecture": architecture, "rootfs": {"type": "layers", "diff_ids": digests}}
@@ -205,128 +57,209 @@ def image_archive(name, size):
 
 
 class Project:
-    """Its services have no monitor window, and the first has a volume and a route."""
+    """Its services have a health check, a route and no monitor window. The first has a volume."""
 
-    def __init__(self, interface, size):
+    def __init__(self, interface: str, size: int) -> None:
         self.name = f"{interface}{size}"
         self.size = size
         self.directory = HOME / self.name
         self.directory.mkdir()
+        self.write_compose_files()
+        (self.directory / "files").mkdir()
+        for number in range(size * FILES_PER_MEGABYTE):
+            (self.directory / f"files/{number}").write_bytes(os.urandom((1 << 20) // FILES_PER_MEGABYTE))
+        (self.directory / "image.tar").write_bytes(image_archive(f"{self.name}:1", size))
+        servers.make_certificate(self.directory / "own", f"DNS:own.{self.name}.test")
+        # A later step would otherwise wait for these writes.
+        os.sync()
+
+    def write_compose_files(self) -> None:
         service = {
             "image": "app:1",
-            "restart": "always",
             "command": ["sh", "-c", f"seq {LOG_LINES}; exec serve"],
             "environment": {"VERSION": "${VERSION:-1}"},
             "healthcheck": {"test": ["CMD", "true"]},
             "deploy": {"update_config": {"monitor": "1ms"}, "rollback_config": {"monitor": "1ms"}},
         }
-        services = {f"s{number}": service for number in range(size)}
-        routes = [f"{self.name}.test:80,tls=off"]
-        services["s0"] = service | {"volumes": ["data:/data"], "x-muster": {"routes": routes}}
-        file = {"services": services, "volumes": {"data": {}}}
-        (self.directory / "compose.yml").write_text(json.dumps(file, indent=1))
-        (self.directory / "data").write_bytes(os.urandom(size << 20))
-        (self.directory / "image.tar").write_bytes(image_archive(f"{self.name}:1", size))
+        keys = [f"s{number}" for number in range(self.size)]
+        services = {
+            key: service | {"restart": "always", "x-muster": {"routes": [f"{key}.{self.name}.test:80"]}} for key in keys
+        }
+        services["s0"]["volumes"] = ["data:/data"]
+        files = {
+            "compose.yml": {"services": services, "volumes": {"data": {}}},
+            "standby.yml": {"x-muster": {"standby": {"every": "1s"}}},
+            "stack.yml": {"version": "3.8", "services": dict.fromkeys(keys, service)},
+        }
+        for name, content in files.items():
+            (self.directory / name).write_text(json.dumps(content, indent=1))
 
-    def fill(self, line):
-        away = ""
-        if "{away}" in line:
-            home = muster(f"volume inspect -f {{{{.NodeID}}}} {self.name}_data", check=False)
-            away = next(node for node in muster("node ls -q").split() if not home.startswith(node))
-        services = " ".join(f"{self.name}_s{number}" for number in range(self.size))
-        return line.format(p=self.name, services=services, away=away)
+    def run(self, line: str, environment: Environment) -> None:
+        names = " ".join(f"{self.name}_s{number}" for number in range(self.size))
+        variables = {"P": self.name, "SIZE": str(self.size), "SERVICES": names}
+        with subprocess.Popen(
+            ["bash", "-ec", steps.FUNCTIONS + line],
+            cwd=self.directory,
+            env=os.environ | variables | environment,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+            start_new_session=True,
+        ) as shell:
+            try:
+                output, _ = shell.communicate(timeout=STEP_SECONDS_MAX)
+            except subprocess.TimeoutExpired:
+                os.killpg(shell.pid, signal.SIGKILL)
+                output, _ = shell.communicate()
+        if shell.returncode != 0:
+            raise RuntimeError(f"{line}: exit code {shell.returncode}: {output[-600:]}")
 
-    def run(self, line, environment=None):
-        done = shell(line, environment, self.directory)
-        if done.returncode != 0:
-            raise RuntimeError(f"{line}: exit code {done.returncode}: {done.stderr[-600:]}")
+
+def cpu_seconds() -> float:
+    """Returns the CPU time of all hosts, which share one kernel."""
+    user, nice, system, _idle, _io, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
 
 
-def measure(feature, interface, size, action):
-    cells = figures.setdefault(feature, {})
+def measure(feature: str, interface: str, size: int, action: Callable[[], object]) -> None:
+    """Logs the CPU time too, which tells work from waits."""
+    cpu_before = cpu_seconds()
     start = time.monotonic()
-    if start - began > RUN_SECONDS_MAX:
-        cells[interface, size] = "left"
-        return
+    seconds = None
     try:
         action()
-        cells[interface, size] = time.monotonic() - start
-    except Exception as error:
-        cells[interface, size] = "failed"
-        print(f"{feature} through {interface}: {error}", file=sys.stderr)
+        seconds = time.monotonic() - start
+        outcome = f"{seconds:.2f} s, CPU {cpu_seconds() - cpu_before:.2f} s"
+    except Exception as error:  # noqa: BLE001
+        outcome = f"failed: {error}"
+    print(f"{interface} {size}: {feature or 'preparation'}: {outcome}", file=sys.stderr)
+    if feature or seconds is None:
+        figures.setdefault(feature or "preparation", {})[interface, size] = seconds
 
 
-def time_commands(project, interface, steps, environment):
-    for feature, template in steps:
-        line = project.fill(template)
-        measure(feature, interface, project.size, lambda: project.run(line, environment))
+def time_steps(project: Project, interface: str, lines: list[steps.Step], environment: Environment) -> None:
+    for feature, line in lines:
+        measure(feature, interface, project.size, partial(project.run, line, environment if feature else {}))
 
 
-def time_pages(project):
-    """Each page is timed from its address until it is live. The browser runs only meanwhile, so it slows no command."""
+def time_dashboard(project: Project) -> None:
+    """Times each page from its address until it is live. The browser runs only meanwhile, so it slows no command."""
     browser = Browser()
-    browser.get(local_link())
-    browser.one("main")
-    for feature, template in PAGES:
-        path = project.fill(template)
-        measure(feature, "dashboard", project.size, lambda: browser.visit(path))
-    atexit.unregister(browser.quit)
-    browser.quit()
+
+    def read_logs() -> None:
+        browser.visit(f"/stacks/{project.name}/logs")
+        browser.see(str(LOG_LINES), "#log")
+
+    def start_shell() -> None:
+        browser.visit(f"/services/{project.name}_s0/terminal")
+        browser.one("#task option")
+        browser.click("Start a shell")
+        browser.see("#", "#screen")
+
+    def scale() -> None:
+        browser.visit(f"/services/{project.name}_s1")
+        browser.click("Scale")
+        browser.switch_to.active_element.send_keys("2")
+        browser.see("=2", "dialog[open] #command")
+        browser.one("#confirm:enabled").click()
+        browser.see("2 of 2 tasks")
+
+    try:
+        browser.get(local_link())
+        browser.one("main")
+        for feature, path in steps.PAGES:
+            measure(feature, "dashboard", project.size, partial(browser.visit, path.format(p=project.name)))
+        for feature, action in [("logs", read_logs), ("exec", start_shell), ("service scale", scale)]:
+            measure(feature, "dashboard", project.size, action)
+    finally:
+        atexit.unregister(browser.quit)
+        browser.quit()
+    muster(f"service scale {project.name}_s1=1")
 
 
-def time_project(interface, size, environment):
+def time_project(interface: str, size: int, environment: Environment) -> None:
     """Docker's API and the dashboard use the project of the interface `host`."""
     project = Project(interface, size)
     is_timed = interface in INTERFACES
-    if is_timed:
-        time_commands(project, interface, DEPLOYMENTS, environment)
-    else:
-        project.run("muster up")
+    deployments = steps.DEPLOYMENTS if is_timed else [("", "muster up")]
+    time_steps(project, interface, [*deployments, ("", "locate")], environment)
     if interface == "host" and "dashboard" in INTERFACES:
-        time_pages(project)
-    if interface == "host" and "docker" in INTERFACES:
+        measure("", "dashboard", size, partial(time_dashboard, project))
+    if interface == "host" and "api" in INTERFACES:
         socket = Path(os.environ["SOCKET0"]).with_name("docker.sock")
-        time_commands(project, "docker", DOCKER_COMMANDS, {"DOCKER_HOST": f"unix://{socket}"})
-        muster(f"service scale {project.name}_s1=1", check=False)
-    if is_timed:
-        time_commands(project, interface, [*COMMANDS, ("stack rm", "muster stack rm {p}")], environment)
-    muster(f"stack rm {project.name}", check=False)
-    print(f"{project.name} is done after {time.monotonic() - began:.0f} s", file=sys.stderr)
+        time_steps(project, "api", steps.API, {"DOCKER_HOST": f"unix://{socket}"})
+    if not is_timed:
+        time_steps(project, interface, [("", line) for _, line in steps.REMOVAL], environment)
+        return
+    cluster = steps.CLUSTER if interface == "host" else []
+    time_steps(project, interface, steps.PROJECT + steps.DATA + steps.SERVICE + cluster + steps.REMOVAL, environment)
 
 
-def shown(cell):
-    return f"{cell:.2f}" if isinstance(cell, float) else cell
+def time_compose(size: int) -> None:
+    project = Project("compose", size)
+    load = ("", 'docker -H "unix://$PEER" load -i ~/image.tar')
+    time_steps(project, "compose", [load, *steps.COMPOSE], {"DOCKER_HOST": f"unix://{os.environ['PEER']}"})
+    if "host" in INTERFACES:
+        time_steps(project, "host", steps.IMPORT, {})
 
 
-def print_table():
-    print(f"Seconds with {SMALL} / {LARGE} services. ssh and tls have a round trip of {ROUND_TRIP_SECONDS} s.\n")
+def cell(small: float | None, large: float | None) -> str:
+    pair = " / ".join("failed" if seconds is None else f"{seconds:.2f}" for seconds in (small, large))
+    return f"{pair} (×{large / small:.1f})" if small and large else pair
+
+
+def print_table() -> None:
+    print(f"Seconds with {SMALL} / {LARGE} services, and their ratio.", end=" ")
+    print(f"ssh and tls have a round trip of {servers.ROUND_TRIP_SECONDS} s.\n")
     print(f"| Feature | {' | '.join(INTERFACES)} |")
     print("|---" * (len(INTERFACES) + 1) + "|")
     for feature, cells in figures.items():
-        row = [feature]
-        for interface in INTERFACES:
-            pair = [shown(cells[interface, size]) for size in (SMALL, LARGE) if (interface, size) in cells]
-            row.append(" / ".join(pair))
-        print(f"| {' | '.join(row)} |")
+        timed = {interface for interface, _ in cells}
+        row = [
+            cell(cells.get((interface, SMALL)), cells.get((interface, LARGE))) if interface in timed else ""
+            for interface in INTERFACES
+        ]
+        print(f"| {feature} | {' | '.join(row)} |")
 
 
-def main():
+def prepare_cluster() -> None:
+    os.environ.update(LAPTOP=servers.local_address(), ZONE=servers.ZONE)
+    for number in range(3):
+        record = json.loads(Path(os.environ[f"DATA{number}"], "member/node.json").read_text())
+        os.environ[f"NODE{number}"] = record["node_id"]
+        muster(f"node update --public-addr {os.environ[f'HOST{number}']} {record['node_id']}")
+    muster("node update --availability pause self")
+    (HOME / "backup.key").write_bytes(os.urandom(32))
     (HOME / "store").mkdir()
     muster(f"backup-store add nas {HOME}/store --schedule @yearly")
-    environments = {}
-    if {"host", "docker", "dashboard"} & set(INTERFACES):
-        environments["host"] = {}
+    # The first backup creates the repository, which would slow the first steps.
+    muster("backup-store backup nas", check=False)
+    servers.start_dns()
+    servers.start_acme()
+    servers.start_webhook()
+
+
+def main() -> bool:
+    prepare_cluster()
+    environments: dict[str, Environment] = {}
     if "ssh" in INTERFACES:
-        environments["ssh"] = open_ssh()
+        environments["ssh"] = servers.open_ssh()
     if "tls" in INTERFACES:
-        environments["tls"] = open_tls()
+        environments["tls"] = servers.open_tls()
+    # It comes last, because its steps replace the cluster's keys.
+    if {"host", "api", "dashboard"} & set(INTERFACES):
+        environments["host"] = {}
     try:
-        for size in (SMALL, LARGE):
-            for interface, environment in environments.items():
+        for interface, environment in environments.items():
+            for size in (SMALL, LARGE):
                 time_project(interface, size, environment)
+        if "compose" in INTERFACES:
+            for size in (SMALL, LARGE):
+                time_compose(size)
     finally:
         print_table()
-    return all(isinstance(cell, float) for cells in figures.values() for cell in cells.values())
+    return all(seconds is not None for cells in figures.values() for seconds in cells.values())
 
 
 sys.exit(0 if main() else 1)

@@ -67,11 +67,7 @@ enum Benchmark {
         megabytes: u64,
     },
     /// Each feature once through each interface, with a small project and with one ten times as large
-    Features {
-        /// The interfaces to time (default: all)
-        #[arg(value_parser = ["host", "ssh", "tls", "docker", "dashboard"])]
-        interfaces: Vec<String>,
-    },
+    Features(features::FeaturesOptions),
     /// Single commands from end to end
     Commands {
         #[arg(long, default_value_t = 3)]
@@ -227,7 +223,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::Standby(options)) => standby::run(binary, &options)?,
         Some(Benchmark::Routes(size)) => routes::run(binary, &size)?,
         Some(Benchmark::Dashboard { services }) => dashboard::run(binary, services),
-        Some(Benchmark::Features { interfaces }) => features::run(binary, &interfaces)?,
+        Some(Benchmark::Features(options)) => features::run(binary, &options)?,
         Some(Benchmark::LogSink) => log_sink::run(binary),
         Some(Benchmark::Delivery { part, megabytes }) => delivery::run(binary, &part, megabytes),
         Some(Benchmark::Ports(size)) => ports::run(binary, &size)?,
