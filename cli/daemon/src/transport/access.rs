@@ -3,6 +3,7 @@
 //! Calls arrive at the access port ([`port`]), or from a node's router for the access host. Only the latter has the
 //! dashboard, because a browser sends its cookies to every port of a host name. Rights are up to the manager's guard.
 
+mod anonymous_reader;
 mod port;
 
 use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
@@ -35,7 +36,10 @@ use crate::{Settings, settings::HttpService, transport::dial::TlsDialer};
 /// Limits of one connection. They bound the memory that a stranger can take.
 const CALLS_MAX: u32 = 100;
 const HEADERS_BYTES_MAX: u32 = 4 << 10;
-const WINDOW_BYTES: u32 = 256 << 10;
+const ANONYMOUS_BYTES_MAX: u32 = 256 << 10;
+/// HTTP/2 window of a connection to the access port. One call gets half of it, which lets an upload reach 40 MB/s at a
+/// round-trip time of 50 ms.
+const PORT_WINDOW_BYTES: u32 = 4 << 20;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Time for the response to a call that has removed its own token.
 const RESPONSE_GRACE: Duration = Duration::from_millis(100);
@@ -82,7 +86,10 @@ impl AccessGateway {
     pub(crate) async fn serve_routed(self: Arc<Self>, stream: Stream) {
         let stopped = self.stopped.clone();
         let service = HttpService::new(service_fn(move |request| Arc::clone(&self).route(request)));
-        stopped.run_until_cancelled(serve(stream, service)).await;
+        // A token in one request says nothing about the sender of the next, so the window stays small.
+        stopped
+            .run_until_cancelled(serve(stream, service, ANONYMOUS_BYTES_MAX))
+            .await;
     }
 
     fn route(
@@ -252,7 +259,7 @@ fn until(body: Body, end: BoxFuture<'static, Result<HeaderMap, Status>>) -> Body
     Body::new(StreamBody::new(frames.fuse()))
 }
 
-async fn serve(stream: Stream, service: HttpService) {
+async fn serve(stream: Stream, service: HttpService, window_bytes: u32) {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());
     builder
@@ -261,8 +268,8 @@ async fn serve(stream: Stream, service: HttpService) {
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .max_concurrent_streams(CALLS_MAX)
         .max_header_list_size(HEADERS_BYTES_MAX)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .initial_stream_window_size(WINDOW_BYTES / 2);
+        .initial_connection_window_size(window_bytes)
+        .initial_stream_window_size(window_bytes / 2);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         service.clone().oneshot(request.map(Body::new))
     });

@@ -12,7 +12,7 @@ use tokio::{net::TcpStream, task::JoinSet, time::sleep};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::{AccessGateway, RemoteClient};
+use super::{AccessGateway, PORT_WINDOW_BYTES, RemoteClient, anonymous_reader::AnonymousReader};
 use crate::transport::port::unauthenticated::{UnauthenticatedConnections, UnauthenticatedPermit};
 
 /// Maximum life of a connection that has shown no valid token.
@@ -119,7 +119,10 @@ impl AccessGateway {
         });
         let served = async {
             stream.set_nodelay(true)?;
-            super::serve(Box::new(tls.accept(stream).await?), calls).await;
+            let (reader, writer) = stream.into_split();
+            let reader = AnonymousReader::new(reader, anonymous.clone());
+            let secured = tls.accept(tokio::io::join(reader, writer)).await?;
+            super::serve(Box::new(secured), calls, PORT_WINDOW_BYTES).await;
             std::io::Result::Ok(())
         };
         let expired = async {
