@@ -25,6 +25,7 @@ pub mod port_forward;
 pub mod project;
 pub mod rebalance;
 pub mod registry;
+mod removal;
 pub mod route;
 pub mod service;
 pub mod stack;

@@ -13,6 +13,7 @@ pub(crate) mod retry;
 mod retrying;
 mod ssh;
 mod tls;
+mod together;
 
 use muster_proto::v1::{
     self, routes_client::RoutesClient, stacks_client::StacksClient,
@@ -38,6 +39,7 @@ pub use consent::Consent;
 pub use host::{Host, UserMachine, socket};
 use muster_proto::{access_token::Bearer, metadata::MEMBERSHIP_ONLY_METADATA};
 pub use retrying::RetryingChannel;
+pub(crate) use together::{CALLS_MAX, together};
 use tonic::body::Body;
 use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
 

@@ -7,7 +7,7 @@ use muster_types::show::bytes;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
-    connect::Daemon,
+    connect::{Daemon, together},
     context::Context,
     error::Error,
     format::{
@@ -174,8 +174,8 @@ async fn tasks(daemon: &Daemon, of: &[String]) -> Result<Vec<TaskView>, Error> {
         tasks = daemon.tasks(every).await?;
         tasks.retain(task_name::runs);
     }
-    for name in of {
-        tasks.extend(task_name::running(daemon, name).await?);
+    for running in together(of.iter().map(|name| task_name::running(daemon, name))).await {
+        tasks.extend(running?);
     }
     tasks.sort_by(|a, b| (&a.service_name, a.slot, &a.id).cmp(&(&b.service_name, b.slot, &b.id)));
     tasks.dedup_by(|a, b| a.id == b.id);

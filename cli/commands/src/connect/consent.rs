@@ -23,6 +23,8 @@ pub(super) const DECLINED: &str = "not confirmed, nothing was changed";
 pub struct Consent {
     accepted: Arc<Mutex<LossKinds>>,
     may_prompt: bool,
+    /// Held during a prompt. Several calls may be rejected at the same time.
+    terminal: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +42,7 @@ impl Consent {
         Self {
             accepted: Arc::new(Mutex::new(accepted)),
             may_prompt: io::stdin().is_terminal() && io::stderr().is_terminal(),
+            terminal: Arc::default(),
         }
     }
 
@@ -52,10 +55,20 @@ impl Consent {
         self.accepted.locked().clone()
     }
 
-    /// Shows the rejection, and accepts these kinds if the user agrees.
-    pub(super) async fn prompt(&self, rejection: &str, kinds: LossKinds) -> ConsentReply {
-        if !self.may_prompt || kinds.0.is_subset(&self.accepted().0) {
+    /// Shows the rejection, and accepts these kinds if the user agrees. `sent` has the kinds that were accepted when
+    /// the rejected change was sent.
+    pub(super) async fn prompt(
+        &self,
+        rejection: &str,
+        kinds: LossKinds,
+        sent: &LossKinds,
+    ) -> ConsentReply {
+        if !self.may_prompt || kinds.0.is_subset(&sent.0) {
             return ConsentReply::Missing;
+        }
+        let _turn = self.terminal.lock().await;
+        if kinds.0.is_subset(&self.accepted().0) {
+            return ConsentReply::Given;
         }
         let question = format!("{rejection}\nAccept {kinds} for this change? [y/N] ");
         // The connection has to answer pings meanwhile.
@@ -86,10 +99,33 @@ impl Consent {
             [only] => format!("nothing was changed: {only}"),
             _ => format!("nothing was changed:\n  {}", lines.join("\n  ")),
         };
-        match self.prompt(&rejection, LossKinds::of(&losses)).await {
+        match self
+            .prompt(&rejection, LossKinds::of(&losses), &accepted)
+            .await
+        {
             ConsentReply::Given => Ok(()),
             ConsentReply::Declined => Err(Error::Failed(DECLINED.to_owned())),
             ConsentReply::Missing => Err(Error::Failed(rejection)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reply_also_counts_for_the_calls_that_were_in_flight() {
+        let kinds = LossKinds([LossKind::ALL[0]].into());
+        let consent = Consent {
+            may_prompt: true,
+            ..Consent::default()
+        };
+        let sent = consent.accepted();
+        consent.accept(LossKind::ALL[0]);
+        let reply = consent.prompt("rejected", kinds.clone(), &sent).await;
+        assert_eq!(reply, ConsentReply::Given);
+        let reply = consent.prompt("rejected", kinds.clone(), &kinds).await;
+        assert_eq!(reply, ConsentReply::Missing);
     }
 }

@@ -1,11 +1,12 @@
 //! Repeats changes that are rejected for a moment.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use muster_proto::rejection::RejectionReason;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
+use super::together;
 use crate::{error::Error, out::Out};
 
 /// Maximum number of attempts. A service changes by itself too, for example when a rollout
@@ -34,26 +35,53 @@ pub(crate) async fn when_overtaken<T>(
 pub(crate) async fn when_tasks_have_stopped<T>(
     object: &str,
     out: &mut Out,
-    mut remove: impl AsyncFnMut() -> Result<T, Status>,
+    remove: impl AsyncFn() -> Result<T, Status>,
 ) -> Result<T, Error> {
-    let end = Instant::now() + STOPPED_WITHIN;
-    let mut is_reported = false;
+    let objects = [object];
+    let mut outcomes = each_when_tasks_have_stopped(&objects, out, |_| remove()).await;
+    outcomes.remove(0)
+}
+
+/// Removes the objects together, each once its last tasks have stopped. Returns the outcomes in their order.
+///
+/// The notice and the timeout are about the first object that remains.
+pub(crate) async fn each_when_tasks_have_stopped<'a, O, T, F>(
+    objects: &'a [O],
+    out: &mut Out,
+    remove: impl Fn(&'a O) -> F,
+) -> Vec<Result<T, Error>>
+where
+    O: Display,
+    F: Future<Output = Result<T, Status>>,
+{
+    let mut outcomes = BTreeMap::new();
+    let mut remaining: Vec<usize> = (0..objects.len()).collect();
+    let mut awaited = None;
+    let mut deadline = Instant::now();
     loop {
-        let status = match remove().await {
-            Ok(response) => return Ok(response),
-            Err(status) => status,
-        };
-        if RejectionReason::of(&status) != Some(RejectionReason::TasksStopping)
-            || Instant::now() >= end
-        {
-            return Err(status.into());
+        let responses = together(remaining.iter().map(|&index| remove(&objects[index]))).await;
+        for (&index, response) in remaining.iter().zip(responses) {
+            let is_late = awaited == Some(index) && Instant::now() >= deadline;
+            if is_late || !response.as_ref().is_err_and(has_stopping_tasks) {
+                outcomes.insert(index, response.map_err(Error::from));
+            }
         }
-        if !is_reported {
+        remaining.retain(|index| !outcomes.contains_key(index));
+        let Some(&first) = remaining.first() else {
+            return outcomes.into_values().collect();
+        };
+        if awaited != Some(first) {
             out.note(format_args!(
-                "waiting until the last tasks with {object} have stopped"
+                "waiting until the last tasks with {} have stopped",
+                objects[first]
             ));
-            is_reported = true;
+            awaited = Some(first);
+            deadline = Instant::now() + STOPPED_WITHIN;
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+fn has_stopping_tasks(rejection: &Status) -> bool {
+    RejectionReason::of(rejection) == Some(RejectionReason::TasksStopping)
 }

@@ -62,7 +62,7 @@ impl Service<http::Request<Body>> for RetryingChannel {
                 }
                 let response = transport.clone().oneshot(again).await?;
                 if let Some((rejection, kinds)) = missing_consent(response.headers()) {
-                    match consent.prompt(rejection.message(), kinds).await {
+                    match consent.prompt(rejection.message(), kinds, &accepted).await {
                         ConsentReply::Given => continue,
                         ConsentReply::Declined => {
                             return Ok(Status::failed_precondition(DECLINED).into_http());

@@ -8,6 +8,7 @@ mod empty;
 mod events;
 mod images;
 mod local;
+mod overlap;
 mod stacks;
 mod volumes;
 
@@ -33,7 +34,7 @@ use tokio::net::UnixListener;
 use tokio_stream::{Stream, wrappers::UnixListenerStream};
 use tonic::{Response, Status, transport::Server};
 
-use self::empty::EmptyResponses;
+use self::{empty::EmptyResponses, overlap::OverlapLayer};
 use super::FakeEnvironment;
 use crate::out::Out;
 
@@ -112,6 +113,7 @@ pub(crate) struct DaemonState {
     /// Services and their addresses, returned with every network.
     pub(crate) network_services: Vec<v1::NetworkService>,
     pub(crate) networks_created: Vec<v1::NetworkSpec>,
+    /// Sorted, because removals are sent together.
     pub(crate) networks_removed: Vec<String>,
     /// Number of removals of networks that are still rejected because tasks have not stopped yet.
     pub(crate) networks_busy: u32,
@@ -121,6 +123,7 @@ pub(crate) struct DaemonState {
     pub(crate) content: Vec<u8>,
     pub(crate) files_created: Vec<v1::CreateFileRequest>,
     pub(crate) files_updated: Vec<v1::UpdateFileRequest>,
+    /// Sorted, because removals are sent together.
     pub(crate) files_removed: Vec<String>,
     /// The lists of volumes, for each request in turn. The last one stays.
     pub(crate) volumes: VecDeque<Vec<v1::Volume>>,
@@ -151,6 +154,8 @@ pub(crate) struct DaemonState {
     /// Number of calls about the cluster that still arrive while one manager of this host replaces
     /// another.
     pub(crate) replaced_left: u32,
+    /// Methods whose calls get no response until this many of them are in flight.
+    pub(crate) overlapping: Vec<(&'static str, usize)>,
 }
 
 /// Response of managers that have no leader.
@@ -261,7 +266,9 @@ fn serve(
     runtime.block_on(async {
         let listener = UnixListener::bind(&socket).expect("a socket");
         ready.send(()).expect("the test waits");
+        let overlap = OverlapLayer::new(&fake.world().overlapping);
         let server = Server::builder()
+            .layer(overlap)
             .add_service(ControlServer::new(fake.clone()))
             .add_service(ContainersServer::new(fake.clone()))
             .add_service(EventsServer::new(fake.clone()))

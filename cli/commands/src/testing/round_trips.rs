@@ -13,6 +13,7 @@ mod images;
 mod jobs;
 mod members;
 mod networks;
+mod overlapping;
 mod projects;
 mod rebalancing;
 mod registries;

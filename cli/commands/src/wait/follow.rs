@@ -65,6 +65,12 @@ where
         }
     }
 
+    /// Reads this stream first, if there is one. It counts as the first attempt.
+    #[must_use]
+    pub fn beginning_with(self, stream: Option<Streaming<A>>) -> Self {
+        Self { stream, ..self }
+    }
+
     /// Returns the next response. Fails if the connection stays lost, or with the reason of a
     /// rejection.
     pub async fn next(&mut self, out: &mut Out) -> Result<StreamEvent<A>, Error> {

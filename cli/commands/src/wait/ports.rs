@@ -13,7 +13,12 @@ use muster_types::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{connect::Daemon, error::Error, format::text::one_line, out::Out};
+use crate::{
+    connect::{Daemon, together},
+    error::Error,
+    format::text::one_line,
+    out::Out,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which the user is told what the command waits for.
@@ -24,8 +29,11 @@ const LISTEN_MAX: Duration = Duration::from_mins(1);
 /// Fails if one of these services serves no client, because it listens at none of its published ports.
 pub async fn confirm(daemon: &Daemon, specs: &[&ServiceSpec], out: &mut Out) -> Result<(), Error> {
     let began = Instant::now();
-    for spec in specs {
-        if has_only_tcp_ports(spec) {
+    let mut specs = specs.to_vec();
+    specs.retain(|spec| has_only_tcp_ports(spec));
+    let responses = together(specs.iter().map(|spec| lacks_listener(daemon, &spec.name))).await;
+    for (spec, response) in specs.iter().zip(responses) {
+        if !matches!(response, Ok(false)) {
             wait_for_listener(daemon, &spec.name, began, out).await?;
         }
     }

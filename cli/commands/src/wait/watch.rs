@@ -3,6 +3,7 @@
 
 use muster_proto::v1;
 use muster_types::progress::ServiceChange;
+use tonic::Streaming;
 
 use super::{
     follow::{Attempt, ResumingStream, StreamEvent},
@@ -38,11 +39,31 @@ enum WaitOutcome {
     Interrupted,
 }
 
-pub async fn until_converged(wait: ServiceWait<'_>, out: &mut Out) -> Result<(), Error> {
+/// The managers' reports about one change of a service.
+pub type ServiceWatch = Streaming<v1::WatchServiceResponse>;
+
+pub async fn open(
+    daemon: &Daemon,
+    service_id: &str,
+    change: &ServiceChange,
+) -> Result<ServiceWatch, Error> {
+    let request = v1::WatchServiceRequest {
+        service: service_id.to_owned(),
+        change: Some(change.into()),
+    };
+    Ok(daemon.control().watch_service(request).await?.into_inner())
+}
+
+/// `opened` is the watch of this change, if the caller has opened it already.
+pub async fn until_converged(
+    wait: ServiceWait<'_>,
+    opened: Option<ServiceWatch>,
+    out: &mut Out,
+) -> Result<(), Error> {
     let mut progress = Progress::new(wait.verbosity);
     let mut latest = None;
     let outcome = tokio::select! {
-        outcome = follow(&wait, &mut progress, &mut latest, out) => outcome,
+        outcome = follow(&wait, opened, &mut progress, &mut latest, out) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(WaitOutcome::Interrupted),
     };
     progress.end(out);
@@ -70,6 +91,7 @@ pub async fn until_converged(wait: ServiceWait<'_>, out: &mut Out) -> Result<(),
 /// Waits for the outcome. `latest` gets the last snapshot in every case.
 async fn follow(
     wait: &ServiceWait<'_>,
+    opened: Option<ServiceWatch>,
     progress: &mut Progress,
     latest: &mut Option<Box<Snapshot>>,
     out: &mut Out,
@@ -80,12 +102,9 @@ async fn follow(
             is_resumed: attempt == Attempt::Resumed,
             ..wait.change.clone()
         };
-        let request = v1::WatchServiceRequest {
-            service: wait.service_id.to_owned(),
-            change: Some((&change).into()),
-        };
-        Ok(daemon.control().watch_service(request).await?.into_inner())
-    });
+        open(&daemon, wait.service_id, &change).await
+    })
+    .beginning_with(opened);
     loop {
         let event = responses
             .next(out)

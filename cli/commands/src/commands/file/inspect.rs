@@ -3,6 +3,7 @@
 use muster_types::{file::FileKind, time::Timestamp};
 
 use crate::{
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
     flags::inspect::InspectFlags,
@@ -27,8 +28,8 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     let mut each = BatchOutcome::default();
     let mut objects = Vec::new();
     let mut rendered = Vec::new();
-    for name in &args.names {
-        match daemon.file(kind, name).await {
+    for response in together(args.names.iter().map(|name| daemon.file(kind, name))).await {
+        match response {
             Ok((file, details)) => {
                 objects.push(view::file::file(&file, &details));
                 rendered.push(pretty(&file, &details, context.environment.now()));

@@ -6,6 +6,7 @@ use muster_types::{
 };
 
 use crate::{
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
     flags::inspect::InspectFlags,
@@ -42,8 +43,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut each = BatchOutcome::default();
     let mut objects = Vec::new();
     let mut rendered = Vec::new();
-    for network in &args.networks {
-        match daemon.network(network).await {
+    for response in together(args.networks.iter().map(|network| daemon.network(network))).await {
+        match response {
             Ok((network, members)) => {
                 objects.push(view::network::network(&network, &members, &nodes));
                 let now = context.environment.now();

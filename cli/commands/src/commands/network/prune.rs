@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use muster_proto::v1;
 use muster_types::{network::Network, show::counted};
 
-use super::rm::remove;
 use crate::{
+    commands::removal::{Removal, remove_all},
     connect::Daemon,
     context::{BatchOutcome, Context},
     environment::{CommandEnvironment, terminal},
@@ -47,12 +47,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         confirm(&names, context.environment)?;
     }
     let mut each = BatchOutcome::default();
-    for network in &unused {
-        // Another network may have got the name in the meantime.
-        let outcome = match remove(&daemon, &network.id.to_string(), context.out).await {
-            Ok(()) => context.out.line(&network.spec.name),
-            Err(error) => Err(error),
-        };
+    // Another network may have got the name in the meantime.
+    let removals = unused
+        .iter()
+        .map(|network| Removal::Network(network.id.to_string()));
+    let outcomes = remove_all(removals, &daemon, context.out).await;
+    for (network, outcome) in unused.iter().zip(outcomes) {
+        let outcome = outcome.and_then(|()| context.out.line(&network.spec.name));
         each.note(outcome, context.out)?;
     }
     each.outcome()

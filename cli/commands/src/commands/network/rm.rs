@@ -1,13 +1,11 @@
 //! `muster network rm`.
 
-use muster_proto::v1;
 use tonic::Code;
 
 use crate::{
-    connect::{Daemon, retry},
+    commands::removal::{Removal, remove_all},
     context::{BatchOutcome, Context},
     error::Error,
-    out::Out,
 };
 
 /// Remove networks
@@ -30,8 +28,10 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut each = BatchOutcome::default();
-    for network in &args.networks {
-        let outcome = match remove(&daemon, network, context.out).await {
+    let removals = args.networks.iter().cloned().map(Removal::Network);
+    let outcomes = remove_all(removals, &daemon, context.out).await;
+    for (network, outcome) in args.networks.iter().zip(outcomes) {
+        let outcome = match outcome {
             Ok(()) => context.out.line(network),
             Err(error) if args.force && error.code() == Some(Code::NotFound) => Ok(()),
             Err(error) => Err(error),
@@ -39,20 +39,4 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         each.note(outcome, context.out)?;
     }
     each.outcome()
-}
-
-/// Removes a network once its last tasks have stopped.
-pub(crate) async fn remove(daemon: &Daemon, network: &str, out: &mut Out) -> Result<(), Error> {
-    let request = v1::RemoveNetworkRequest {
-        network: network.to_owned(),
-    };
-    let object = format!("network {network}");
-    retry::when_tasks_have_stopped(&object, out, async || {
-        daemon
-            .control()
-            .remove_network(request.clone())
-            .await
-            .map(drop)
-    })
-    .await
 }

@@ -4,6 +4,7 @@ use muster_types::{show, time::Timestamp};
 
 use super::{SELF, last_seen};
 use crate::{
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
     flags::inspect::InspectFlags,
@@ -33,8 +34,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut each = BatchOutcome::default();
     let mut objects = Vec::new();
     let mut rendered = Vec::new();
-    for node in &args.nodes {
-        match daemon.node(node).await {
+    for response in together(args.nodes.iter().map(|node| daemon.node(node))).await {
+        match response {
             Ok(node) => {
                 objects.push(view::node::node(&node));
                 rendered.push(pretty(&node, context.environment.now()));

@@ -5,6 +5,7 @@ use muster_proto::v1;
 use super::SELF;
 use crate::{
     commands::service::{failures, tasks::TaskFlags},
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
 };
@@ -27,22 +28,24 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut each = BatchOutcome::default();
     let mut nodes = Vec::new();
-    let mut tasks = Vec::new();
-    for node in &args.nodes {
-        match daemon.node(node).await {
-            Ok(node) => {
-                let of = v1::ListTasksRequest {
-                    service_id: String::new(),
-                    node_id: node.id.clone(),
-                };
-                tasks.extend(daemon.tasks(of).await?);
-                nodes.push(node);
-            }
+    for response in together(args.nodes.iter().map(|node| daemon.node(node))).await {
+        match response {
+            Ok(node) => nodes.push(node),
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
     if nodes.is_empty() {
         return each.outcome();
+    }
+    let task_lists = nodes.iter().map(|node| {
+        daemon.tasks(v1::ListTasksRequest {
+            service_id: String::new(),
+            node_id: node.id.clone(),
+        })
+    });
+    let mut tasks = Vec::new();
+    for task_list in together(task_lists).await {
+        tasks.extend(task_list?);
     }
     args.shape
         .list

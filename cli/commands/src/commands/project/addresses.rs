@@ -20,15 +20,12 @@ use muster_types::{
 
 use crate::{
     commands::stack::objects,
-    connect::Daemon,
+    connect::{CALLS_MAX, Daemon},
     context::Context,
     error::Error,
     format::text::one_line,
     view::{NodeView, ServiceView, TaskView},
 };
-
-/// Number of services whose tasks are listed at a time.
-const REQUESTS_MAX: usize = 16;
 
 pub(super) async fn print(
     stack: &str,
@@ -47,7 +44,7 @@ pub(super) async fn print(
         })
     });
     let (task_lists, nodes) = tokio::try_join!(
-        task_requests.buffered(REQUESTS_MAX).try_collect::<Vec<_>>(),
+        task_requests.buffered(CALLS_MAX).try_collect::<Vec<_>>(),
         daemon.nodes()
     )?;
     let mut warnings = BTreeSet::new();

@@ -1,7 +1,7 @@
 //! `muster start`, and the ordered start that `muster restart` shares with it.
 //!
-//! A service is changed once those that it depends on are ready or have failed. A failure holds back only the services
-//! that wait for the failed one to be healthy or complete.
+//! The services of a wave are changed together, once those that they depend on are ready or have failed. A failure
+//! holds back only the services that wait for the failed one to be healthy or complete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,8 +18,8 @@ use super::{
     stop::{stop_together, update},
 };
 use crate::{
-    commands::service::wait_flags::{AcceptedChange, Change, WaitFlags},
-    connect::Daemon,
+    commands::service::wait_flags::{AcceptedChange, Change, WaitFlags, open_watches},
+    connect::{Daemon, together},
     context::{BatchOutcome, Context},
     error::Error,
     view::ServiceView,
@@ -54,6 +54,15 @@ pub(super) enum StartMode {
     Start,
     /// With a timeout, it is stopped first.
     Restart(Option<Duration>),
+}
+
+impl StartMode {
+    fn timeout(self) -> Option<Duration> {
+        match self {
+            Self::Start => None,
+            Self::Restart(timeout) => timeout,
+        }
+    }
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -128,67 +137,88 @@ pub(super) async fn start_in_order(
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let mut progress = StartProgress::default();
-    for service in names.in_waves(services).into_iter().flatten() {
-        let name = &service.spec.name;
-        let dependencies = names.project().map(|project| project.dependencies(name));
-        let mut obstacle = None;
-        for (dependency, condition) in dependencies.unwrap_or_default() {
-            progress.wait_for(&dependency, context).await?;
-            if condition != DependencyCondition::Started && progress.failed.contains(&dependency) {
-                obstacle = Some(dependency);
-            }
-        }
-        if let Some(dependency) = obstacle {
-            let error = Error::Failed(format!(
-                "service {name} is left as it was, because {dependency} has failed; fix that, and repeat this command"
-            ));
-            progress.fail(name, error, context)?;
-            continue;
-        }
-        let needs_new_tasks = needs_new_tasks(service, mode, daemon).await?;
-        let (verb, result) = if mode != StartMode::Start && needs_new_tasks {
-            ("restart", "restarted")
+    for wave in names.in_waves(services) {
+        // With a timeout, a service is down until its tasks have exited, and must not wait for those of others.
+        let group_size = if mode.timeout().is_some() {
+            1
         } else {
-            ("start", "started")
+            wave.len()
         };
-        let is_changed = needs_new_tasks || service.spec.is_stopped();
-        if dry_run {
-            if is_changed {
-                context.out.line(format_args!("{verb} service {name}"))?;
+        for group in wave.chunks(group_size) {
+            let unblocked = progress
+                .wait_for_dependencies(names, group, daemon, context)
+                .await?;
+            let starts = plan_starts(&unblocked, mode, daemon).await?;
+            if dry_run {
+                print_plan(&starts, context)?;
+            } else {
+                progress.start(starts, mode, daemon, context).await?;
             }
-            continue;
-        }
-        if let StartMode::Restart(Some(timeout)) = mode
-            && needs_new_tasks
-            && let Err(error) = stop_together(&[service], Some(timeout), daemon, context).await
-        {
-            progress.fail(name, error, context)?;
-            continue;
-        }
-        let edit = |spec: &mut ServiceSpec| {
-            spec.start();
-            if needs_new_tasks {
-                spec.task.force_update += 1;
-            }
-        };
-        match update(daemon, &service.id, edit).await {
-            Ok((before, response)) => {
-                context.out.warn(&response.warnings);
-                let started = StartedService {
-                    before,
-                    version: response.version,
-                    result: is_changed.then_some(result),
-                };
-                progress.started.insert(name.clone(), started);
-            }
-            Err(error) => progress.fail(name, error, context)?,
         }
     }
     let remaining: Vec<String> = progress.started.keys().cloned().collect();
-    for name in &remaining {
-        progress.wait_for(name, context).await?;
-    }
+    progress.wait_for(&remaining, daemon, context).await?;
     progress.outcome.outcome()
+}
+
+/// What the command does to one service.
+#[derive(Debug)]
+struct PlannedStart<'a> {
+    service: &'a ServiceView,
+    needs_new_tasks: bool,
+    /// The word for the output, `start` or `restart`. `None` if the service is not changed.
+    verb: Option<&'static str>,
+}
+
+impl PlannedStart<'_> {
+    async fn send(
+        &self,
+        daemon: &Daemon,
+    ) -> Result<(ServiceView, v1::UpdateServiceResponse), Error> {
+        let edit = |spec: &mut ServiceSpec| {
+            spec.start();
+            if self.needs_new_tasks {
+                spec.task.force_update += 1;
+            }
+        };
+        update(daemon, &self.service.id, edit).await
+    }
+}
+
+async fn plan_starts<'a>(
+    services: &[&'a ServiceView],
+    mode: StartMode,
+    daemon: &Daemon,
+) -> Result<Vec<PlannedStart<'a>>, Error> {
+    let checks = services
+        .iter()
+        .map(|service| needs_new_tasks(service, mode, daemon));
+    let mut starts = Vec::new();
+    for (&service, check) in services.iter().zip(together(checks).await) {
+        let needs_new_tasks = check?;
+        let verb = if mode != StartMode::Start && needs_new_tasks {
+            "restart"
+        } else {
+            "start"
+        };
+        let is_changed = needs_new_tasks || service.spec.is_stopped();
+        starts.push(PlannedStart {
+            service,
+            needs_new_tasks,
+            verb: is_changed.then_some(verb),
+        });
+    }
+    Ok(starts)
+}
+
+fn print_plan(starts: &[PlannedStart<'_>], context: &mut Context<'_>) -> Result<(), Error> {
+    for start in starts {
+        if let Some(verb) = start.verb {
+            let name = &start.service.spec.name;
+            context.out.line(format_args!("{verb} service {name}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the service needs a forced update, besides the removal of its mark.
@@ -224,8 +254,8 @@ async fn needs_new_tasks(
 struct StartedService {
     before: ServiceView,
     version: u64,
-    /// The word for the output. `None` if the service was not changed.
-    result: Option<&'static str>,
+    /// As in [`PlannedStart`].
+    verb: Option<&'static str>,
 }
 
 #[derive(Debug, Default)]
@@ -237,25 +267,116 @@ struct StartProgress {
 }
 
 impl StartProgress {
-    /// Waits for a service, if this command has started it. Its failure is recorded, and is no error of this call.
-    async fn wait_for(&mut self, name: &str, context: &mut Context<'_>) -> Result<(), Error> {
-        let Some(started) = self.started.remove(name) else {
-            return Ok(());
+    /// Waits for what these services depend on, and returns those that no failure holds back.
+    async fn wait_for_dependencies<'a>(
+        &mut self,
+        names: &ServiceNames,
+        services: &[&'a ServiceView],
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<Vec<&'a ServiceView>, Error> {
+        let Some(project) = names.project() else {
+            return Ok(services.to_vec());
         };
-        let flags = WaitFlags {
-            detach: false,
-            quiet: started.result.is_none(),
-        };
-        let accepted = AcceptedChange::of(&started.before, Change::Spec, started.version);
-        if let Err(error) = flags.wait(accepted, context).await {
-            return self.fail(name, error, context);
+        let awaited: Vec<String> = services
+            .iter()
+            .flat_map(|service| project.dependencies(&service.spec.name))
+            .map(|(dependency, _)| dependency)
+            .collect();
+        self.wait_for(&awaited, daemon, context).await?;
+
+        let mut unblocked = Vec::new();
+        for &service in services {
+            let name = &service.spec.name;
+            let mut obstacle = None;
+            for (dependency, condition) in project.dependencies(name) {
+                if condition != DependencyCondition::Started && self.failed.contains(&dependency) {
+                    obstacle = Some(dependency);
+                }
+            }
+            let Some(dependency) = obstacle else {
+                unblocked.push(service);
+                continue;
+            };
+            let error = Error::Failed(format!(
+                "service {name} is left as it was, because {dependency} has failed; fix that, and repeat this command"
+            ));
+            self.fail(name, error, context)?;
         }
-        match started.result {
-            Some(result) => context.out.line(format_args!("{result} service {name}")),
-            None => context
-                .out
-                .line(format_args!("service {name} needs no start")),
+        Ok(unblocked)
+    }
+
+    /// Changes the services together. Their failures are recorded, and are no error of this call.
+    async fn start(
+        &mut self,
+        mut starts: Vec<PlannedStart<'_>>,
+        mode: StartMode,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        for start in &starts {
+            if mode.timeout().is_some()
+                && start.needs_new_tasks
+                && let Err(error) =
+                    stop_together(&[start.service], mode.timeout(), daemon, context).await
+            {
+                self.fail(&start.service.spec.name, error, context)?;
+            }
         }
+        starts.retain(|start| !self.failed.contains(&start.service.spec.name));
+        let updates = together(starts.iter().map(|start| start.send(daemon))).await;
+        for (start, outcome) in starts.iter().zip(updates) {
+            let name = &start.service.spec.name;
+            match outcome {
+                Ok((before, response)) => {
+                    context.out.warn(&response.warnings);
+                    let started = StartedService {
+                        before,
+                        version: response.version,
+                        verb: start.verb,
+                    };
+                    self.started.insert(name.clone(), started);
+                }
+                Err(error) => self.fail(name, error, context)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for those of the services that this command has started. Their failures are recorded, and are no error of
+    /// this call.
+    async fn wait_for(
+        &mut self,
+        names: &[String],
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let services: Vec<StartedService> = names
+            .iter()
+            .filter_map(|name| self.started.remove(name))
+            .collect();
+        let changes: Vec<AcceptedChange<'_>> = services
+            .iter()
+            .map(|started| AcceptedChange::of(&started.before, Change::Spec, started.version))
+            .collect();
+        let watches = open_watches(&changes, daemon).await;
+        for ((started, accepted), opened) in services.iter().zip(changes).zip(watches) {
+            let name = accepted.name;
+            let flags = WaitFlags {
+                detach: false,
+                quiet: started.verb.is_none(),
+            };
+            if let Err(error) = flags.wait_on(accepted, opened, context).await {
+                self.fail(name, error, context)?;
+            } else if let Some(verb) = started.verb {
+                context.out.line(format_args!("{verb}ed service {name}"))?;
+            } else {
+                context
+                    .out
+                    .line(format_args!("service {name} needs no start"))?;
+            }
+        }
+        Ok(())
     }
 
     fn fail(&mut self, name: &str, error: Error, context: &mut Context<'_>) -> Result<(), Error> {

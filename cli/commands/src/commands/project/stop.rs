@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{ProjectFlags, names::ServiceNames};
 use crate::{
     commands::service::update::PreparedUpdate,
-    connect::{Daemon, retry},
+    connect::{CALLS_MAX, Daemon, retry, together},
     context::Context,
     error::Error,
     view::ServiceView,
@@ -23,8 +23,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time that a task may take to exit beyond its grace period. It covers the draining of its connections.
 const EXIT_MARGIN: Duration = Duration::from_mins(2);
-/// Maximum number of services whose tasks are checked together. One after another, each would cost a round trip.
-const REQUESTS_MAX: usize = 16;
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct TimeoutFlag {
@@ -95,9 +93,21 @@ pub(super) async fn stop_together(
             spec.stop_within(timeout);
         }
     };
-    // One after another, because each may prompt for consent.
-    for service in services {
-        let (_, response) = update(daemon, &service.id, edit).await?;
+    let updates = together(
+        services
+            .iter()
+            .map(|service| update(daemon, &service.id, edit)),
+    )
+    .await;
+    let mut failure = None;
+    for (service, outcome) in services.iter().zip(updates) {
+        let response = match outcome {
+            Ok((_, response)) => response,
+            Err(error) => {
+                failure = failure.or(Some(error));
+                continue;
+            }
+        };
         context.out.warn(&response.warnings);
         let task = &service.spec.task;
         let grace_period = task.container.stop_grace_period;
@@ -109,10 +119,13 @@ pub(super) async fn stop_together(
             )]);
         }
     }
+    if let Some(error) = failure {
+        return Err(error);
+    }
     check_leader_stops(services, daemon).await?;
     let waits = stream::iter(services)
         .map(|service| async move { (service, wait_for_exit(service, timeout, daemon).await) });
-    let mut exits = waits.buffered(REQUESTS_MAX);
+    let mut exits = waits.buffered(CALLS_MAX);
     while let Some((service, warnings)) = exits.next().await {
         let warnings = warnings?;
         context.out.warn(&warnings);

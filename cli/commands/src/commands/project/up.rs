@@ -305,9 +305,10 @@ async fn survey(
         networks: networks::names(stack),
         directory: directory_identity(dir, context),
     };
-    let project = daemon.stacks().find_project(request).await?.into_inner();
-    let services: Vec<_> = objects::services(daemon)
-        .await?
+    let mut stacks = daemon.stacks();
+    let (project, services) = tokio::join!(stacks.find_project(request), objects::services(daemon));
+    let project = project?.into_inner();
+    let services: Vec<_> = services?
         .into_iter()
         .map(|service| service.spec)
         .filter(|spec| owner(&spec.labels) == Some(&stack.name))

@@ -2,6 +2,7 @@
 
 use super::pretty;
 use crate::{
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
     flags::inspect::InspectFlags,
@@ -32,8 +33,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut each = BatchOutcome::default();
     let mut objects = Vec::new();
     let mut rendered = Vec::new();
-    for service in &args.services {
-        match daemon.service(service).await {
+    for response in together(args.services.iter().map(|service| daemon.service(service))).await {
+        match response {
             Ok(service) => {
                 let has_networks = !service.virtual_addresses.is_empty();
                 if args.shape.pretty && has_networks && networks.is_empty() {

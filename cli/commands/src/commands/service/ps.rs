@@ -8,6 +8,7 @@ use super::{
     tasks::{TaskFlags, TaskHistory},
 };
 use crate::{
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
 };
@@ -44,25 +45,29 @@ pub async fn list(
     let mut layout = args.shape.layout(context.environment.now())?;
     layout.history = history;
     let daemon = context.connect().await?;
-    let nodes = daemon.nodes().await?;
+    let lookups = args.services.iter().map(|service| daemon.service(service));
+    let (nodes, responses) = tokio::join!(daemon.nodes(), together(lookups));
+    let nodes = nodes?;
     let mut each = BatchOutcome::default();
     let mut services = Vec::new();
-    let mut tasks = Vec::new();
-    for service in &args.services {
-        match daemon.service(service).await {
-            Ok(service) => {
-                let of = v1::ListTasksRequest {
-                    service_id: service.id.clone(),
-                    node_id: String::new(),
-                };
-                tasks.extend(daemon.tasks(of).await?);
-                services.push(service);
-            }
+    for response in responses {
+        match response {
+            Ok(service) => services.push(service),
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
     if services.is_empty() {
         return each.outcome();
+    }
+    let task_lists = services.iter().map(|service| {
+        daemon.tasks(v1::ListTasksRequest {
+            service_id: service.id.clone(),
+            node_id: String::new(),
+        })
+    });
+    let mut tasks = Vec::new();
+    for task_list in together(task_lists).await {
+        tasks.extend(task_list?);
     }
     args.shape
         .list

@@ -6,7 +6,7 @@ use super::{
     wait_flags::{AcceptedChange, Change, WaitFlags},
 };
 use crate::{
-    connect::{Daemon, retry},
+    connect::{Daemon, retry, together},
     context::Context,
     error::Error,
 };
@@ -38,8 +38,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     // A typo in one name restarts nothing.
     let mut ids: Vec<String> = Vec::new();
-    for name in &args.services {
-        let service = daemon.service(name).await?;
+    let services = together(args.services.iter().map(|name| daemon.service(name))).await;
+    for (name, service) in args.services.iter().zip(services) {
+        let service = service?;
         if service.spec.mode.replicas() == Some(0) {
             return Err(Error::Failed(format!(
                 "nothing was restarted: service {name} has no replicas; start it with \

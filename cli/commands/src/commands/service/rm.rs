@@ -3,7 +3,7 @@
 use muster_proto::v1;
 
 use crate::{
-    connect::Daemon,
+    connect::{Daemon, together},
     context::{BatchOutcome, Context},
     error::Error,
     wait::routes::ClosedRoutes,
@@ -27,11 +27,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let closed = ClosedRoutes::read(&daemon).await;
     let mut each = BatchOutcome::default();
-    for service in &args.services {
-        let outcome = match remove(&daemon, service).await {
-            Ok(()) => context.out.line(service),
-            Err(error) => Err(error),
-        };
+    let outcomes = together(args.services.iter().map(|service| remove(&daemon, service))).await;
+    for (service, outcome) in args.services.iter().zip(outcomes) {
+        let outcome = outcome.and_then(|()| context.out.line(service));
         each.note(outcome, context.out)?;
     }
     closed.warn_of_new(&daemon, context.out).await;

@@ -6,7 +6,7 @@ use muster_types::parse;
 use super::{
     dry_run,
     update::PreparedUpdate,
-    wait_flags::{AcceptedChange, Change, WaitFlags},
+    wait_flags::{AcceptedChange, Change, WaitFlags, open_watches},
 };
 use crate::{
     connect::{Daemon, retry},
@@ -68,11 +68,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
-    for (before, version) in &changed {
-        let waited = args
-            .wait
-            .wait(AcceptedChange::of(before, Change::Spec, *version), context)
-            .await;
+    if args.wait.detach {
+        return each.outcome();
+    }
+    let changes: Vec<AcceptedChange<'_>> = changed
+        .iter()
+        .map(|(before, version)| AcceptedChange::of(before, Change::Spec, *version))
+        .collect();
+    let watches = open_watches(&changes, &daemon).await;
+    for (accepted, opened) in changes.into_iter().zip(watches) {
+        let waited = args.wait.wait_on(accepted, opened, context).await;
         each.note(waited, context.out)?;
     }
     each.outcome()

@@ -7,10 +7,11 @@ use muster_types::{
 };
 
 use crate::{
+    connect::{CALLS_MAX, Daemon, together},
     context::Context,
     error::Error,
     view::{ServiceView, service::RolloutView},
-    wait::watch::{self, ServiceWait, Verbosity},
+    wait::watch::{self, ServiceWait, ServiceWatch, Verbosity},
 };
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -55,6 +56,36 @@ impl<'a> AcceptedChange<'a> {
             ports_before: before.ports.clone(),
         }
     }
+
+    fn service_change(&self) -> ServiceChange {
+        ServiceChange {
+            version: Version(self.version),
+            is_rollback: self.change == Change::Rollback,
+            rollout_before: self.rollout_before,
+            ports_before: self.ports_before.clone(),
+            is_resumed: false,
+        }
+    }
+
+    async fn watch(&self, daemon: &Daemon) -> Option<ServiceWatch> {
+        watch::open(daemon, self.service_id, &self.service_change())
+            .await
+            .ok()
+    }
+}
+
+/// Opens the watches of changes that are waited for one after another, so the waits share one round trip.
+///
+/// Returns an entry for each change. It is `None` after an error and beyond the limit of calls. The wait then opens its
+/// own watch, and reports the error.
+pub async fn open_watches(
+    changes: &[AcceptedChange<'_>],
+    daemon: &Daemon,
+) -> Vec<Option<ServiceWatch>> {
+    let first_changes = changes.iter().take(CALLS_MAX);
+    let mut watches = together(first_changes.map(|change| change.watch(daemon))).await;
+    watches.resize_with(changes.len(), || None);
+    watches
 }
 
 impl WaitFlags {
@@ -63,36 +94,32 @@ impl WaitFlags {
         accepted: AcceptedChange<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
+        self.wait_on(accepted, None, context).await
+    }
+
+    /// Like [`Self::wait`], with this change's entry from [`open_watches`].
+    pub async fn wait_on(
+        &self,
+        accepted: AcceptedChange<'_>,
+        opened: Option<ServiceWatch>,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
         if self.detach {
             return Ok(());
         }
         // Scripts can use the printed id while the wait continues.
         context.out.flush()?;
-        let AcceptedChange {
-            service_id,
-            name,
-            change,
-            version,
-            rollout_before,
-            ports_before,
-        } = accepted;
         let wait = ServiceWait {
             host: &context.host,
-            service_id,
-            name,
-            change: ServiceChange {
-                version: Version(version),
-                is_rollback: change == Change::Rollback,
-                rollout_before,
-                ports_before,
-                is_resumed: false,
-            },
+            service_id: accepted.service_id,
+            name: accepted.name,
+            change: accepted.service_change(),
             verbosity: if self.quiet {
                 Verbosity::Quiet
             } else {
                 Verbosity::Progress
             },
         };
-        watch::until_converged(wait, context.out).await
+        watch::until_converged(wait, opened, context.out).await
     }
 }

@@ -47,14 +47,20 @@ impl StackObject {
 
 /// Returns the objects of all stacks, in an order in which they can be removed.
 pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
+    let (services, secrets, configs, networks) = tokio::join!(
+        services(daemon),
+        daemon.files(FileKind::Secret),
+        daemon.files(FileKind::Config),
+        daemon.networks()
+    );
     let mut objects = Vec::new();
-    for ServiceView { id, spec, .. } in services(daemon).await? {
+    for ServiceView { id, spec, .. } in services? {
         let is_held = spec.role == ServiceRole::Held;
         let kind = ObjectKind::Service { id, is_held };
         objects.extend(StackObject::from_labels(&spec.labels, kind, &spec.name));
     }
-    for file_kind in [FileKind::Secret, FileKind::Config] {
-        for file in daemon.files(file_kind).await? {
+    for (file_kind, files) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
+        for file in files? {
             let kind = if file.is_rotated {
                 ObjectKind::RotatedSecret
             } else {
@@ -67,7 +73,7 @@ pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
             ));
         }
     }
-    for network in daemon.networks().await? {
+    for network in networks? {
         let spec = &network.spec;
         objects.extend(StackObject::from_labels(
             &spec.labels,

@@ -3,20 +3,16 @@
 //! The revisions are deleted first, and the services go before the secrets, configs and networks that they use. If one
 //! object cannot be removed, the command continues with the others and fails at the end. It removes no volume.
 
-use futures_util::{StreamExt, stream};
 use muster_proto::v1;
 
 use super::objects::{self, ObjectKind, StackObject};
 use crate::{
-    commands::{file, network},
-    connect::Daemon,
+    commands::removal::{Removal, remove_all},
+    connect::{Daemon, together},
     context::{BatchOutcome, Context},
     error::Error,
     wait::routes::ClosedRoutes,
 };
-
-/// Maximum number of removals in flight. One after another, each would cost a round trip.
-const REMOVALS_MAX: usize = 16;
 
 /// Remove stacks: their services, networks, secrets and configs
 ///
@@ -61,8 +57,8 @@ pub(in crate::commands) async fn remove_stacks(
         let had_revisions = response.into_inner().existed;
         stacks.push((stack, had_revisions));
     }
-    let objects = objects::all(daemon).await?;
-    let closed_routes = ClosedRoutes::read(daemon).await;
+    let (objects, closed_routes) = tokio::join!(objects::all(daemon), ClosedRoutes::read(daemon));
+    let objects = objects?;
     let mut batch = BatchOutcome::default();
     for (stack, had_revisions) in stacks {
         let stack_objects: Vec<_> = objects
@@ -104,12 +100,14 @@ async fn remove_objects(
         let outcome = removal.and_then(|()| context.out.line(removal_line(object, output)));
         batch.note(outcome, context.out)?;
     }
+    let mut others = Vec::new();
+    let mut removals = Vec::new();
     for &object in objects {
         let name = &object.name;
         let removal = match &object.kind {
             ObjectKind::Service { .. } => continue,
-            ObjectKind::Network => network::rm::remove(daemon, name, context.out).await,
-            ObjectKind::File(kind) => file::rm::remove(daemon, *kind, name, context.out).await,
+            ObjectKind::Network => Removal::Network(name.clone()),
+            ObjectKind::File(kind) => Removal::File(*kind, name.clone()),
             ObjectKind::RotatedSecret => {
                 context.out.note(format_args!(
                     "secret {name} stays, because no file may have its content from `muster secret update`; \
@@ -118,6 +116,11 @@ async fn remove_objects(
                 continue;
             }
         };
+        others.push(object);
+        removals.push(removal);
+    }
+    let outcomes = remove_all(removals, daemon, context.out).await;
+    for (object, removal) in others.into_iter().zip(outcomes) {
         let outcome = removal.and_then(|()| context.out.line(removal_line(object, output)));
         batch.note(outcome, context.out)?;
     }
@@ -152,13 +155,13 @@ pub(in crate::commands) async fn describe(
     daemon: &Daemon,
 ) -> Result<Vec<String>, Error> {
     let mut lines = Vec::new();
-    for object in objects::all(daemon).await? {
+    let (objects, histories) = tokio::join!(objects::all(daemon), objects::revisions(daemon, ""));
+    for object in objects? {
         if object.stack == stack && object.kind != ObjectKind::RotatedSecret {
             lines.push(description(&object));
         }
     }
-    let histories = objects::revisions(daemon, "").await?;
-    if histories.iter().any(|history| history.name == stack) {
+    if histories?.iter().any(|history| history.name == stack) {
         lines.push(format!("the revisions of stack {stack}"));
     }
     Ok(lines)
@@ -180,8 +183,7 @@ pub(in crate::commands) async fn remove_services(
     ids: &[&str],
     daemon: &Daemon,
 ) -> Vec<Result<(), Error>> {
-    let removals = stream::iter(ids).map(|id| remove_service(id, daemon));
-    removals.buffered(REMOVALS_MAX).collect().await
+    together(ids.iter().map(|id| remove_service(id, daemon))).await
 }
 
 async fn remove_service(id: &str, daemon: &Daemon) -> Result<(), Error> {

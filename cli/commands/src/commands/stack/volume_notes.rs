@@ -23,12 +23,16 @@ pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>,
     }
     let mut names: Vec<String> = pinned.keys().map(ToString::to_string).collect();
     names.extend(on_hosts.iter().cloned());
-    let cluster_volumes = daemon.list_volumes(names, false).await?;
+    let (cluster_volumes, deployed_volumes) = tokio::join!(
+        daemon.list_volumes(names, false),
+        deployed_volumes(stack, daemon)
+    );
+    let cluster_volumes = cluster_volumes?;
+    let deployed_volumes = deployed_volumes?;
     let find_volume = |name: &str| cluster_volumes.iter().find(|volume| volume.name == name);
 
     // `muster up` has its own notes about the volumes for the project's paths, so only their problems are added here.
     let project_volumes = project_volumes(stack);
-    let deployed_volumes = deployed_volumes(stack, daemon).await?;
     let mut notes = Vec::new();
     for (name, is_pinned) in pinned {
         let volume = find_volume(name);

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{backups, format_size, is_pinned, progress, scope, size_bytes, standby, state};
 use crate::{
+    connect::together,
     context::{BatchOutcome, Context},
     error::Error,
     flags::inspect::InspectFlags,
@@ -37,8 +38,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut batch = BatchOutcome::default();
     let mut objects = Vec::new();
     let mut rendered = Vec::new();
-    for name in &args.volumes {
-        match daemon.volume(name).await {
+    for response in together(args.volumes.iter().map(|name| daemon.volume(name))).await {
+        match response {
             Ok(volume) => {
                 objects.push(volume_json(&volume));
                 rendered.push(pretty(&volume, context.environment.now()));

@@ -278,6 +278,7 @@ impl Control for FakeDaemon {
         }
         world.networks.retain(|network| network.id != id);
         world.networks_removed.push(name);
+        world.networks_removed.sort();
         Ok(Response::new(v1::RemoveNetworkResponse {}))
     }
 
@@ -338,6 +339,7 @@ impl Control for FakeDaemon {
         let request = request.into_inner();
         world.file(request.kind, &request.file)?;
         world.files_removed.push(request.file);
+        world.files_removed.sort();
         Ok(Response::new(v1::RemoveFileResponse {}))
     }
 

@@ -13,7 +13,7 @@ use super::{
     shown, world,
 };
 
-fn file(kind: FileKind, name: &str) -> v1::File {
+pub(super) fn file(kind: FileKind, name: &str) -> v1::File {
     let spec = FileSpec {
         has_placeholders: false,
         kind,

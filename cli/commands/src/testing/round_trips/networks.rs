@@ -13,7 +13,7 @@ use super::{
     shown, world,
 };
 
-fn network(name: &str, subnet: &str) -> v1::Network {
+pub(super) fn network(name: &str, subnet: &str) -> v1::Network {
     let spec = NetworkSpec {
         labels: [("team".to_owned(), name.to_owned())].into(),
         ..NetworkSpec::new(name)
@@ -433,6 +433,16 @@ fn a_removal_waits_for_the_last_tasks() {
     "#]]
     .assert_eq(&shown(&ran));
     assert_eq!(ran.world.networks_removed, ["app"]);
+}
+
+#[test]
+fn a_network_that_is_still_in_use_keeps_its_place_in_the_output() {
+    let busy = DaemonState {
+        networks_busy: 1,
+        ..with_networks()
+    };
+    let ran = run(busy, "network rm app spare");
+    assert_eq!((ran.code, ran.stdout.as_str()), (0, "app\nspare\n"));
 }
 
 #[test]
