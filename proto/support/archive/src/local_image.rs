@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
-    io::{self, BufReader, Read, Seek, SeekFrom},
+    io::{self, BufReader, Read, Seek},
     os::unix::fs::FileExt,
     path::PathBuf,
     sync::Arc,
@@ -30,7 +30,7 @@ const DOCUMENTS_MAX: usize = 256;
 /// Containerd notes under this prefix the registries that an image was pulled from or pushed to.
 const SOURCE_ANNOTATION: &str = "containerd.io/distribution.source.";
 
-/// A file in an archive. The files of one archive share a file offset, so only one of them may be read at a time.
+/// A file in an archive.
 #[derive(Clone, Debug)]
 pub struct ArchivedFile {
     archive: Arc<File>,
@@ -76,10 +76,26 @@ impl ArchivedFile {
         })
     }
 
+    /// Returns a reader with a position of its own, so the files of one archive can be read at the same time.
     pub fn open(&self) -> io::Result<impl Read + use<>> {
-        let mut file = Arc::clone(&self.archive);
-        file.seek(SeekFrom::Start(self.position))?;
-        Ok(file.take(self.size))
+        let reader = PositionedReader {
+            file: Arc::clone(&self.archive),
+            position: self.position,
+        };
+        Ok(reader.take(self.size))
+    }
+}
+
+struct PositionedReader {
+    file: Arc<File>,
+    position: u64,
+}
+
+impl Read for PositionedReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read_at(buffer, self.position)?;
+        self.position += count as u64;
+        Ok(count)
     }
 }
 
@@ -317,6 +333,17 @@ impl LocalImage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn readers_of_one_archive_keep_their_own_positions() {
+        let archive = tempfile::tempfile().unwrap();
+        archive.write_all_at(b"layer", 0).unwrap();
+        let file = ArchivedFile::whole(archive).unwrap();
+        let readers = [file.open().unwrap(), file.open().unwrap()];
+        for reader in readers {
+            assert_eq!(io::read_to_string(reader).unwrap(), "layer");
+        }
+    }
 
     /// Each tool has built `app:1` from `FROM scratch`, `COPY v /v` and `CMD ["/v"]`, and has exported it.
     #[test]
