@@ -83,73 +83,117 @@ images() {
 # project DIRECTORY KEYS_OF_API KEYS_OF_WEB: two services with health checks, both built on the base.
 project() {
     local check='healthcheck: {test: [CMD, /bin/wget, -qO-, "http://127.0.0.1/"], interval: 1s}'
-    mkdir "$1"
-    printf '%s\n' 'FROM base:1' 'COPY index.html /www/' \
-        'CMD ["/bin/sh", "-c", "trap exit TERM; /bin/httpd -f -h /www & wait"]' >"$1/Dockerfile"
-    printf '%s\n' 'version: "3.8"' services: "  api: {build: ., $check, $2}" "  web: {build: ., $check, $3}" >"$1/compose.yml"
+    local command='CMD ["/bin/sh", "-c", "trap exit TERM; /bin/httpd -f -h /www & wait"]'
+    mkdir -p "$1"
+    printf '%s\n' 'FROM base:1' 'COPY index.html /www/' "$command" >"$1/Dockerfile"
+    printf '%s\n' 'FROM base:1' 'COPY index.html api.Dockerfile /www/' "$command" >"$1/api.Dockerfile"
+    printf '%s\n' 'version: "3.8"' services: "  api: {$check, $2}" "  web: {$check, $3}" >"$1/compose.yml"
 }
 
 base() {
     trap '[ $? = 0 ] || cat said >&2' EXIT
-    export MUSTER_BUILDER=docker
-    mkdir -p base .docker/cli-plugins && cp root.tar base
+    # Muster's builds have no attestations, so the peers' get none.
+    export MUSTER_BUILDER=docker BUILDX_NO_DEFAULT_ATTESTATIONS=1
+    mkdir -p base figures .docker/cli-plugins && cp root.tar base
     ln -s "$(command -v docker-buildx)" .docker/cli-plugins
     head -c "${MEGABYTES}000000" /dev/urandom >base/large
     printf '%s\n' 'FROM scratch' 'ADD root.tar /' 'COPY large /' 'ENV PATH=/bin' >base/Dockerfile
     docker build -q -t base:1 base &>said
     rm base/large
+    docker builder prune -f &>said
 }
 
-# timed_edit DIRECTORY COMMAND URL...: sets `served` to the milliseconds until one of the URLs serves a new page.
-# A poll has failed if no URL has responded.
+# record NAME FIGURE NUMBER: round 0 deploys the base or a changed project, and does not count.
+record() { [ "$round" = 0 ] || echo "$3" >>"figures/$1.$2"; }
+median() { sort -n "figures/$1" | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)] }'; }
+spread() { echo "$(median "$1") ($(sort -n "figures/$1" | sed -n 1p) to $(sort -n "figures/$1" | tail -n 1))"; }
+total() { awk '{ sum += $1 } END { print sum }' "figures/$1"; }
+
+# timed_edit DIRECTORY COMMAND HOST:PORT...: sets `served` to the milliseconds until a new page is served.
 timed_edit() {
-    local page="$1 $round" failed=0 pages began deployment
+    local page="$1 $SECONDS $round" ended arrived failed requests
     echo "$page" >"$1/index.html"
     sync
-    began=$(now)
-    (cd "$1" && $2) &>said &
-    deployment=$!
-    while pages=$(curl -fsm 20 "${@:3}" || true) && [[ $pages != *"$page"* ]]; do
-        [ -n "$pages" ] || failed=$((failed + 1))
-        [ $(($(now) - began)) -lt 1800000 ] || exit 1
-        kill -0 $deployment 2>/dev/null || wait $deployment
-        sleep 0.05
+    {
+        # The visitor starts meanwhile.
+        sleep 0.5
+        now >began
+        (cd "$1" && "$2") &>said
+        now >ended
+    } | /usr/bin/python3 "$ROOT/tests/src/bin/bench/visitor.py" "$page" "${@:3}" >visits
+    read -r arrived failed requests <visits
+    began=$(<began) ended=$(<ended)
+    served=$((arrived - began))
+    echo "$1, round $round: served after $served ms, done after $((ended - began)) ms," \
+        "$failed of $requests requests fail"
+    record "$1" ended $((ended - began))
+    record "$1" failed "$failed"
+    record "$1" requests "$requests"
+}
+
+# compare TITLE PEER: takes turns with the function `edit_with_PEER`, and prints the medians with their ranges.
+compare() {
+    local name peer
+    for round in 0 1 2 3 4 5; do
+        "edit_with_$2"
+        peer=$served
+        timed_edit cluster deploy_to_cluster "$HOST0:8080"
+        record "$2" served "$peer"
+        record cluster served "$served"
+        record cluster ratio "$(ratio "$served" "$peer")"
     done
-    served=$(($(now) - began))
-    wait $deployment
-    if [ "$round" = 0 ]; then
-        echo "$1: the first deployment is served after $served ms"
-    else
-        echo "$1: edit $round is served after $served ms, the command takes $(($(now) - began)) ms, $failed polls fail"
-    fi
+    echo "$1, on a base of $MEGABYTES MB:"
+    for name in "$2" cluster; do
+        echo "  ${name/cluster/muster}: served after $(spread "$name.served") ms," \
+            "done after $(spread "$name.ended") ms," \
+            "$(total "$name.failed") of $(total "$name.requests") requests fail"
+    done
+    [ ! -e figures/swarm.healthy ] || echo "  swarm: healthy after $(spread swarm.healthy) ms"
+    echo "  muster takes $(spread cluster.ratio) of the time of $2"
+    rm figures/*
 }
 
 DEPENDS='depends_on: {api: {condition: service_healthy}}'
 
-edit() {
-    base
-    project compose 'restart: always' "$DEPENDS, ports: ['8081:80']"
-    project cluster 'restart: always' "$DEPENDS, ports: ['8080:80']"
-    for round in 0 1 2 3 4 5; do
-        timed_edit compose 'docker-compose up -d --build --wait' "http://$HOST0:8081"
-        peer=$served
-        timed_edit cluster 'muster up' "http://$HOST0:8080"
-        echo "  $(ratio "$served" "$peer") of Compose's time"
-    done
+deploy_to_cluster() { muster up; }
+deploy_to_compose() { docker-compose up -d --build --wait; }
+edit_with_compose() { timed_edit compose deploy_to_compose "$HOST0:8081"; }
+
+# beside_compose TITLE BUILD_OF_API
+beside_compose() {
+    project compose "build: $2, restart: always" "build: ., restart: always, $DEPENDS, ports: ['8081:80']"
+    project cluster "build: $2, restart: always" "build: ., restart: always, $DEPENDS, ports: ['8080:80']"
+    compare "$1" compose
 }
 
-# Swarm's services use no virtual addresses, which need IPVS. For the pull, see above.
+edit() {
+    base
+    beside_compose 'one Dockerfile' .
+    beside_compose 'two Dockerfiles' '{context: ., dockerfile: api.Dockerfile}'
+}
+
 deploy_to_swarm() {
-    export IMAGE=$LAPTOP:5000/site:$round
+    local pushed
+    export IMAGE=$LAPTOP:5000/site:$SECONDS
     docker build -q -t "$IMAGE" .
     docker push -q "$IMAGE"
-    local pulls=()
-    for host in 0 1 2; do
-        on $host pull -q "$IMAGE" &
-        pulls+=($!)
-    done
-    for pid in "${pulls[@]}"; do wait "$pid"; done
-    on 0 stack deploy --resolve-image never -c compose.yml site
+    pushed=$(now)
+    on 0 pull -q "$IMAGE"
+    pull "$IMAGE"
+    echo $(($(now) - pushed)) >../pulls
+    on 0 stack deploy --detach=false --resolve-image never -c compose.yml site
+}
+
+# A task of Swarm would pull while its predecessor stops, so the pulls do not count. A port in host mode serves before
+# the task is healthy. Swarm's routing mesh waits for that, but it needs IPVS, as virtual addresses do.
+edit_with_swarm() {
+    local pulls task healthy
+    timed_edit swarm deploy_to_swarm {"$HOST0","$HOST1","$HOST2"}:8081
+    pulls=$(<pulls)
+    served=$((served - pulls))
+    task=$(on 0 service ps -q -f desired-state=running site_web)
+    healthy=$(on 0 inspect -f '{{json .Status.Timestamp}}' "$task" | xargs date +%s%3N -d)
+    record swarm healthy $((healthy - began - pulls))
 }
 
 edit-cluster() {
@@ -165,14 +209,10 @@ edit-cluster() {
     base
     local keys="image: '\${IMAGE}', deploy: {endpoint_mode: dnsrr}"
     project swarm "$keys" "$keys, ports: [{target: 80, published: 8081, mode: host}]"
-    project cluster 'restart: always' "$DEPENDS, ports: ['8080:80']"
-    for round in 0 1 2 3 4 5; do
-        timed_edit swarm deploy_to_swarm http://{"$HOST0","$HOST1","$HOST2"}:8081
-        peer=$served
-        await "on 0 service inspect -f '{{json .UpdateStatus}}' site_api site_web | grep -cE 'null|completed' | grep -x 2"
-        timed_edit cluster 'muster up' http://{"$HOST0","$HOST1","$HOST2"}:8080
-        echo "  $(ratio "$served" "$peer") of the time of a registry and Swarm"
-    done
+    project cluster 'build: ., restart: always' "build: ., restart: always, $DEPENDS, ports: ['8080:80']"
+    compare 'web waits for api, which Swarm cannot do' swarm
+    project cluster 'build: ., restart: always' "build: ., restart: always, ports: ['8080:80']"
+    compare 'web does not wait' swarm
 }
 
 schedules() {
