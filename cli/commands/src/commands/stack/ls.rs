@@ -53,9 +53,14 @@ struct StackRow {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    let (objects, histories, problems) = tokio::join!(
+        objects::all(&daemon),
+        objects::revisions(&daemon, ""),
+        status::problems(&daemon)
+    );
     let mut stacks: BTreeMap<String, StackRow> = BTreeMap::new();
     // A deployment that stopped early may have left no service.
-    for object in objects::all(&daemon).await? {
+    for object in objects? {
         if object.kind == ObjectKind::RotatedSecret {
             continue;
         }
@@ -65,12 +70,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             row.is_held |= is_held;
         }
     }
-    for mut stack in objects::revisions(&daemon, "").await? {
+    for mut stack in histories? {
         let row = stacks.entry(stack.name).or_default();
         row.latest_revision = stack.revisions.pop();
         row.home = stack.home.unwrap_or_default();
     }
-    let problems = status::problems(&daemon).await?;
+    let problems = problems?;
     let knows_problems = !problems.iter().any(hides_other_problems);
     if knows_problems {
         for problem in &problems {
