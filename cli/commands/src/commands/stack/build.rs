@@ -100,11 +100,10 @@ pub(super) async fn build_and_push(
     let builder = first_builder(context.environment)?;
     let images = Mutex::new(BuiltImages::new(&builder));
     let changed_images = build(builds, &builder, &images, daemon, context).await?;
-    let mut images = images.into_inner();
-    for (name, image) in &changed_images {
-        images.push(name, image, daemon, context.out).await?;
-    }
-    Ok(())
+    images
+        .into_inner()
+        .push(&changed_images, daemon, context.out)
+        .await
 }
 
 /// Runs all builds, and returns the images that a deployment would push, by name. What would make the deployment fail

@@ -13,7 +13,7 @@ use crate::{
         endpoint::{Endpoint, PushedImage},
         push::Push,
     },
-    connect::Daemon,
+    connect::{Daemon, together},
     error::Error,
     out::Out,
 };
@@ -88,23 +88,30 @@ impl<'a> BuiltImages<'a> {
         Ok(image)
     }
 
-    /// Pushes an image that consists of results of [`Self::describe`] or [`Self::export`].
+    /// Pushes images under their names. Each consists of results of [`Self::describe`] or [`Self::export`].
     pub(super) async fn push(
-        &mut self,
-        name: &str,
-        image: &LocalImage,
+        mut self,
+        images: &BTreeMap<String, LocalImage>,
         daemon: &Daemon,
         out: &mut Out,
     ) -> Result<(), Error> {
-        let push = Push::begin(name, &image.variants, daemon).await?;
-        let described = self
-            .described
-            .values()
-            .find(|described| described.image.variants == image.variants);
-        if let Some(described) = described.cloned() {
-            self.fetch(name, &described, &push.missing).await?;
+        let requests = images
+            .iter()
+            .map(|(name, image)| Push::begin(name, &image.variants, daemon));
+        let responses = together(requests).await;
+        let pushes: Vec<Push> = responses.into_iter().collect::<Result<_, Error>>()?;
+        for ((name, image), push) in images.iter().zip(&pushes) {
+            let described = self
+                .described
+                .values()
+                .find(|described| described.image.variants == image.variants);
+            if let Some(described) = described.cloned() {
+                self.fetch(name, &described, &push.missing).await?;
+            }
         }
-        push.finish(&self.blobs, daemon, out).await?;
+        // The builder removes the endpoint's tag during the uploads.
+        drop(self.endpoint);
+        Push::finish_all(pushes, &self.blobs, daemon, out).await?;
         Ok(())
     }
 
