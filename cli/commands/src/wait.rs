@@ -4,6 +4,7 @@
 //! [`progress`] shows it, [`report`] words the outcome, and [`watch`] is the loop around them.
 //! [`tally`] shows the progress of several tasks of any service.
 
+pub mod early_watch;
 pub mod follow;
 pub mod ports;
 pub mod progress;

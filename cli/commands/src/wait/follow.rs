@@ -9,6 +9,7 @@ use muster_proto::metadata::ELECTING_METADATA;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Streaming};
 
+use super::early_watch::EarlyWatch;
 use crate::{error::Error, out::Out};
 
 /// Delay between two attempts to connect.
@@ -42,6 +43,8 @@ pub enum Attempt {
 pub struct ResumingStream<A, O> {
     open: O,
     stream: Option<Streaming<A>>,
+    /// A response that was read from `stream`, and is returned next.
+    unreturned: Option<A>,
     attempt: Attempt,
     lost_at: Option<Instant>,
     /// Time of the last rejection by managers that are electing a leader.
@@ -58,6 +61,7 @@ where
         Self {
             open,
             stream: None,
+            unreturned: None,
             attempt: Attempt::First,
             lost_at: None,
             electing_at: None,
@@ -65,10 +69,15 @@ where
         }
     }
 
-    /// Reads this stream first, if there is one. It counts as the first attempt.
-    #[must_use]
-    pub fn beginning_with(self, stream: Option<Streaming<A>>) -> Self {
-        Self { stream, ..self }
+    /// Takes this watch as the first attempt, unless it has closed.
+    pub async fn begin_with(&mut self, watch: EarlyWatch<Streaming<A>, A>)
+    where
+        A: Send + 'static,
+    {
+        if let Some((stream, latest)) = watch.take_over().await {
+            self.stream = Some(stream);
+            self.unreturned = latest;
+        }
     }
 
     /// Returns the next response. Fails if the connection stays lost, or with the reason of a
@@ -88,7 +97,11 @@ where
                 }
                 continue;
             };
-            match stream.message().await {
+            let message = match self.unreturned.take() {
+                Some(response) => Ok(Some(response)),
+                None => stream.message().await,
+            };
+            match message {
                 Ok(Some(response)) => {
                     self.attempt = Attempt::Resumed;
                     self.lost_at = None;

@@ -6,6 +6,7 @@ use muster_types::progress::ServiceChange;
 use tonic::Streaming;
 
 use super::{
+    early_watch::EarlyWatch,
     follow::{Attempt, ResumingStream, StreamEvent},
     progress::Progress,
     report,
@@ -39,14 +40,13 @@ enum WaitOutcome {
     Interrupted,
 }
 
-/// The managers' reports about one change of a service.
-pub type ServiceWatch = Streaming<v1::WatchServiceResponse>;
+pub type ServiceWatch = EarlyWatch<Streaming<v1::WatchServiceResponse>, v1::WatchServiceResponse>;
 
 pub async fn open(
     daemon: &Daemon,
     service_id: &str,
     change: &ServiceChange,
-) -> Result<ServiceWatch, Error> {
+) -> Result<Streaming<v1::WatchServiceResponse>, Error> {
     let request = v1::WatchServiceRequest {
         service: service_id.to_owned(),
         change: Some(change.into()),
@@ -103,8 +103,10 @@ async fn follow(
             ..wait.change.clone()
         };
         open(&daemon, wait.service_id, &change).await
-    })
-    .beginning_with(opened);
+    });
+    if let Some(opened) = opened {
+        responses.begin_with(opened).await;
+    }
     loop {
         let event = responses
             .next(out)

@@ -1,10 +1,12 @@
 //! `--detach` and `--quiet`, and the wait that they control.
 
+use muster_proto::v1;
 use muster_types::{
     endpoint::PortConfig,
     progress::{EarlierRollout, ServiceChange},
     version::Version,
 };
+use tonic::Streaming;
 
 use crate::{
     connect::{CALLS_MAX, Daemon, together},
@@ -67,7 +69,7 @@ impl<'a> AcceptedChange<'a> {
         }
     }
 
-    async fn watch(&self, daemon: &Daemon) -> Option<ServiceWatch> {
+    async fn watch(&self, daemon: &Daemon) -> Option<Streaming<v1::WatchServiceResponse>> {
         watch::open(daemon, self.service_id, &self.service_change())
             .await
             .ok()
@@ -83,7 +85,11 @@ pub async fn open_watches(
     daemon: &Daemon,
 ) -> Vec<Option<ServiceWatch>> {
     let first_changes = changes.iter().take(CALLS_MAX);
-    let mut watches = together(first_changes.map(|change| change.watch(daemon))).await;
+    let streams = together(first_changes.map(|change| change.watch(daemon))).await;
+    let mut watches: Vec<Option<ServiceWatch>> = streams
+        .into_iter()
+        .map(|stream| stream.map(ServiceWatch::new))
+        .collect();
     watches.resize_with(changes.len(), || None);
     watches
 }
