@@ -82,6 +82,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Stops the services, and waits until their tasks have exited. `timeout` replaces their stop grace periods.
+///
+/// If some cannot be stopped, the others still are, and the first error is returned.
 pub(super) async fn stop_together(
     services: &[&ServiceView],
     timeout: Option<Duration>,
@@ -100,6 +102,7 @@ pub(super) async fn stop_together(
     )
     .await;
     let mut failure = None;
+    let mut stopping = Vec::new();
     for (service, outcome) in services.iter().zip(updates) {
         let response = match outcome {
             Ok((_, response)) => response,
@@ -108,6 +111,7 @@ pub(super) async fn stop_together(
                 continue;
             }
         };
+        stopping.push(*service);
         context.out.warn(&response.warnings);
         let task = &service.spec.task;
         let grace_period = task.container.stop_grace_period;
@@ -119,11 +123,10 @@ pub(super) async fn stop_together(
             )]);
         }
     }
-    if let Some(error) = failure {
-        return Err(error);
+    if !stopping.is_empty() {
+        check_leader_stops(&stopping, daemon).await?;
     }
-    check_leader_stops(services, daemon).await?;
-    let waits = stream::iter(services)
+    let waits = stream::iter(&stopping)
         .map(|service| async move { (service, wait_for_exit(service, timeout, daemon).await) });
     let mut exits = waits.buffered(CALLS_MAX);
     while let Some((service, warnings)) = exits.next().await {
@@ -133,7 +136,7 @@ pub(super) async fn stop_together(
         context.out.line(format_args!("stopped service {name}"))?;
         context.out.flush()?;
     }
-    Ok(())
+    failure.map_or(Ok(()), Err)
 }
 
 /// Edits the spec of a service, and returns the service as it was. Sends nothing if the spec stays the same, because
