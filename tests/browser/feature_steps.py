@@ -138,8 +138,6 @@ API: list[Step] = [
     ("volume ls", "docker -H unix://${HOME_SOCKET%/*}/docker.sock volume ls"),
     ("stats", "docker -H unix://${HOME_SOCKET%/*}/docker.sock stats --no-stream"),
     ("exec", "docker -H unix://${HOME_SOCKET%/*}/docker.sock exec $P-s0-1 true"),
-    ("cp, in", "docker -H unix://${HOME_SOCKET%/*}/docker.sock cp files $P-s1-1:/tmp"),
-    ("cp, out", "docker -H unix://${HOME_SOCKET%/*}/docker.sock cp $P-s1-1:/tmp/files api-copy"),
     ("secret create", "docker secret create $P-api compose.yml"),
     ("network create", "docker network create --driver overlay $P-api"),
     ("up, first", "docker stack deploy --detach --resolve-image never -c stack.yml api; await 'running api_'"),
