@@ -188,20 +188,13 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             let record = found.runs.into_iter().rfind(|one| {
                 !one.task_ids.is_empty() && run.is_none_or(|number| one.number == u64::from(number))
             });
-            for task_id in record.ok_or_else(|| job.no_run())?.task_ids {
-                logs::print(
-                    v1::ServiceLogsRequest {
-                        service_id: found.id.clone(),
-                        task_id,
-                        ..Default::default()
-                    },
-                    &flags,
-                    &daemon,
-                    context,
-                )
-                .await?;
-            }
-            Ok(())
+            let task_ids = record.ok_or_else(|| job.no_run())?.task_ids;
+            let scopes = task_ids.into_iter().map(|task_id| v1::ServiceLogsRequest {
+                service_id: found.id.clone(),
+                task_id,
+                ..Default::default()
+            });
+            logs::print_each(scopes.collect(), &flags, &daemon, context).await
         }
     }
 }

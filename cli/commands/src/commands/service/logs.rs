@@ -8,12 +8,13 @@ use std::{collections::BTreeMap, time::Duration};
 pub use filter::LogFilter;
 use muster_proto::{log_cursor::LogCursor, v1};
 use muster_types::parse;
+use prost::Message as _;
 pub(crate) use since::LogTime;
 use tokio::time::Instant;
 use tonic::{Code, Streaming};
 
 use crate::{
-    connect::Daemon,
+    connect::{CALLS_MAX, Daemon, together},
     context::Context,
     error::Error,
     flags,
@@ -26,6 +27,8 @@ use crate::{
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Delay between two attempts to reopen a stream.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum size of a log that is read before its turn, and kept in memory.
+const READ_AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// Show the logs of a service or a task
 ///
@@ -142,6 +145,16 @@ pub async fn print(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    print_each(vec![scope], args, daemon, context).await
+}
+
+/// Like [`print()`], for one scope after another.
+pub async fn print_each(
+    scopes: Vec<v1::ServiceLogsRequest>,
+    args: &LogFlags,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let now = context.environment.now();
     let [since, until] = [args.since, args.until].map(|time| Some(time?.at(now)));
     if until.is_some() && until <= since {
@@ -156,7 +169,7 @@ pub async fn print(
         .map(|node| (node.id.clone(), node.hostname().to_owned()))
         .collect();
     let prefix = Prefix::new(args, hostnames);
-    let request = v1::ServiceLogsRequest {
+    let requests = scopes.into_iter().map(|scope| v1::ServiceLogsRequest {
         follow: args.follow,
         tail: match args.tail {
             Tail::All => None,
@@ -166,12 +179,62 @@ pub async fn print(
         // Timestamps identify the lines that were already shown before a stream broke.
         timestamps: args.timestamps || args.follow || until.is_some(),
         ..scope
-    };
+    });
+    let requests: Vec<v1::ServiceLogsRequest> = requests.collect();
     let outcome = tokio::select! {
-        outcome = show(request, daemon, &filter, &prefix, context) => outcome,
+        outcome = show_each(&requests, daemon, &filter, &prefix, context) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
     outcome.and_then(|()| context.out.flush())
+}
+
+/// Prints the logs in order. Short ones are read together, so they share their round trips.
+async fn show_each(
+    requests: &[v1::ServiceLogsRequest],
+    daemon: &Daemon,
+    filter: &LogFilter,
+    prefix: &Prefix,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    for batch in requests.chunks(CALLS_MAX) {
+        let early_requests = batch
+            .iter()
+            .filter(|request| batch.len() > 1 && !request.follow);
+        let short_logs =
+            together(early_requests.map(|request| read_if_short(request, daemon))).await;
+        let mut short_logs = short_logs.into_iter();
+        for request in batch {
+            let Some(lines) = short_logs.next().flatten() else {
+                show(request.clone(), daemon, filter, prefix, context).await?;
+                continue;
+            };
+            for line in lines {
+                if filter.passes(&line) {
+                    prefix.print(line, context.out)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` for a long log, and after an error. [`show`] then reads it again, and reports the error.
+async fn read_if_short(
+    request: &v1::ServiceLogsRequest,
+    daemon: &Daemon,
+) -> Option<Vec<v1::LogLine>> {
+    let response = daemon.control().service_logs(request.clone()).await.ok()?;
+    let mut stream = response.into_inner();
+    let mut lines = Vec::new();
+    let mut bytes = 0;
+    while let Some(line) = stream.message().await.ok()? {
+        bytes += line.encoded_len();
+        if bytes > READ_AHEAD_BYTES_MAX {
+            return None;
+        }
+        lines.push(line);
+    }
+    Some(lines)
 }
 
 /// Prints the output until the last line. With --follow there is no last line, and a stream that
@@ -352,5 +415,50 @@ impl Prefix {
         } else {
             out.bytes(&bytes)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{convert::Infallible, sync::Arc};
+
+    use tokio::{sync::Barrier, time::timeout};
+    use tonic::{Status, body::Body};
+
+    use super::*;
+    use crate::{
+        connect::{Host, HttpService},
+        testing::FakeEnvironment,
+    };
+
+    #[tokio::test]
+    async fn the_short_logs_of_several_tasks_are_read_together() {
+        let requests = vec![v1::ServiceLogsRequest::default(); 20];
+        let all_arrived = Arc::new(Barrier::new(requests.len()));
+        let service = tower::service_fn(move |_: http::Request<Body>| {
+            let all_arrived = Arc::clone(&all_arrived);
+            async move {
+                all_arrived.wait().await;
+                Ok::<http::Response<Body>, Infallible>(Status::ok("").into_http())
+            }
+        });
+        let daemon = Daemon::of_service(HttpService::new(service));
+        let prefix = Prefix {
+            shape: PrefixFormat::Name,
+            timestamps: Timestamps::Hidden,
+            merges_streams: false,
+            hostnames: BTreeMap::new(),
+        };
+        let (mut out, _, _) = Out::captured();
+        let environment = FakeEnvironment::default();
+        let mut context = Context {
+            host: Host::usual(),
+            out: &mut out,
+            environment: &environment,
+        };
+        let filter = LogFilter::new("", None);
+        let shown = show_each(&requests, &daemon, &filter, &prefix, &mut context);
+        let outcome = timeout(Duration::from_mins(1), shown).await;
+        outcome.expect("the calls overlap").unwrap();
     }
 }
