@@ -15,7 +15,7 @@ const ATTEMPTS_MAX: u32 = 10;
 /// Maximum time to wait for tasks that are stopping. It is twice the usual stop grace period.
 const STOPPED_WITHIN: Duration = Duration::from_secs(20);
 /// Delay between two attempts to remove an object.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Makes a change that names the version it read. `attempt` reads the object again each time, so it
 /// changes the present one.
