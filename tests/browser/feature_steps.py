@@ -63,7 +63,6 @@ PROJECT: list[Step] = [
 DATA: list[Step] = [
     ("stack backup", "muster stack backup $P"),
     ("stack backups", "muster stack backups $P"),
-    ("volume verify", "muster volume verify ${P}_data"),
     ("volume restore --path", "muster volume restore ${P}_data --path files/0"),
     ("stack restore", "muster stack restore $P --yes"),
     ("volume export", "muster volume export ${P}_data export.tar"),
@@ -72,7 +71,6 @@ DATA: list[Step] = [
     ("backup of the state", "muster backup --key-file ~/backup.key state.backup"),
     ("stack move", "muster stack move $P --to $OTHER_NODE"),
     ("", "locate"),
-    ("standby, until the first copy", "muster up -f compose.yml -f standby.yml; await has_copy"),
     ("drain", "muster node update --availability drain --wait $HOME_NODE"),
     ("", "admin node update --availability active $HOME_NODE; locate"),
 ]
@@ -91,10 +89,6 @@ SERVICE: list[Step] = [
     ("service scale", "muster service scale $P-web=1"),
     ("", "admin service update --canary 0 $P-web"),
     ("secret update", "muster secret update $P-key stack.yml"),
-    (
-        "routes, until ACME certificates",
-        """muster service update $(seq -f "--route-add $P-%g.acme.$ZONE:80" $SIZE) $P-web; await certified""",
-    ),
     ("cert add", "muster cert add own.crt own.key"),
     ("dns-zone add", "muster dns-zone add $ZONE --provider rfc2136 --credentials tsig --server $LAPTOP"),
     ("address add", "muster address add $P.$ZONE"),
@@ -112,11 +106,19 @@ SERVICE: list[Step] = [
     ("", "admin service rm $P-job; admin notify rm $P; admin address rm $P.$ZONE; admin network rm $P-net"),
 ]
 
-# These wait for the managers or for a lost host, whatever the interface, so only `host` times them.
+# These only wait for the cluster, whatever the interface, so only `host` times them.
 CLUSTER: list[Step] = [
-    ("", "await has_copy; kill -STOP $HOME_PID; await 'volume .Standby.CanPromote | grep true'"),
+    (
+        "routes, until ACME certificates",
+        """muster service update $(seq -f "--route-add $P-%g.acme.$ZONE:80" $SIZE) ${P}_s1; await certified""",
+    ),
+    ("volume verify", "muster volume verify ${P}_data"),
+    ("standby, until the first copy", "muster up -f compose.yml -f standby.yml; await has_copy"),
+    ("", "kill -STOP $HOME_PID; await 'volume .Standby.CanPromote | grep true'"),
     ("volume promote", "muster volume promote --yes --host-is-off ${P}_data"),
     ("", "kill -CONT $HOME_PID; await '! admin node ls | grep Down'"),
+    # It fails while the cluster makes a backup by itself.
+    ("", "await 'admin backup-store backup nas'"),
     ("backup-store backup", "muster backup-store backup nas"),
     ("node promote", "muster node promote $NODE1 $NODE2"),
     ("node demote", "muster node demote $NODE1 $NODE2"),
