@@ -40,29 +40,36 @@ enum HoldStage {
     AwaitsPrimary,
     /// A task gets the connections. Its loss ends the hold.
     Serving,
+    /// The request has ended before a task was ready, so connections are refused. Another request gets no new time.
+    Withdrawn,
 }
 
 impl Hold {
     /// Returns the service's hold at this time. `known` is its hold in the previous view.
     fn next(known: Option<Self>, service: &NetworkService, now: Instant) -> Option<Self> {
+        use HoldStage::{AwaitsPrimary, Requested, Serving, Withdrawn};
         if service.awaits_successor {
-            let continued = known.filter(|hold| hold.stage == HoldStage::Requested);
-            return continued.or(Some(Self {
-                expires_at: now + HOLD_MAX,
-                stage: HoldStage::Requested,
-            }));
+            let continued = known.filter(|hold| matches!(hold.stage, Requested | Withdrawn));
+            return Some(Self {
+                expires_at: continued.map_or(now + HOLD_MAX, |hold| hold.expires_at),
+                stage: Requested,
+            });
         }
-        let hold = known.filter(|hold| hold.expires_at > now)?;
+        let hold = known?;
+        let is_served = service.tasks.iter().any(|task| task.is_ready);
         let mut roles = service.tasks.iter().filter_map(|task| task.role);
         let has_standby = roles.any(|role| role == MemberRole::Standby);
-        let stage = if service.tasks.iter().any(|task| task.is_ready) {
-            HoldStage::Serving
-        } else if has_standby && hold.stage != HoldStage::Serving {
-            HoldStage::AwaitsPrimary
-        } else {
-            return None;
+        let stage = match hold.stage {
+            Requested | AwaitsPrimary | Serving if is_served => Serving,
+            Requested | AwaitsPrimary if has_standby => AwaitsPrimary,
+            Requested | Withdrawn if !is_served => Withdrawn,
+            Requested | AwaitsPrimary | Serving | Withdrawn => return None,
         };
         Some(Self { stage, ..hold })
+    }
+
+    fn is_in_force(&self, now: Instant) -> bool {
+        self.stage != HoldStage::Withdrawn && self.expires_at > now
     }
 }
 
@@ -73,11 +80,11 @@ impl Holds {
         for service in &mut view.services {
             let key = (service.network_id, service.service_id);
             let hold = Hold::next(before.get(&key).copied(), service, now);
-            service.awaits_successor = hold.is_some_and(|hold| hold.expires_at > now);
+            service.awaits_successor = hold.is_some_and(|hold| hold.is_in_force(now));
             self.services.extend(hold.map(|hold| (key, hold)));
         }
-        let expiries = self.services.values().map(|hold| hold.expires_at);
-        self.next_expiry = expiries.filter(|at| *at > now).min();
+        let in_force = self.services.values().filter(|hold| hold.is_in_force(now));
+        self.next_expiry = in_force.map(|hold| hold.expires_at).min();
     }
 
     /// Returns when [`Holds::apply`] has to be called again, although the view is the same.
@@ -162,6 +169,22 @@ mod tests {
             (4, Phase::Standby),
         ];
         assert_eq!(waits(&views), [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn a_hold_that_a_loss_has_interrupted_gets_no_new_time() {
+        let views = [
+            (0, Phase::Replacing),
+            (5, Phase::Lost),
+            (6, Phase::Replacing),
+            (15, Phase::Replacing),
+            (16, Phase::Lost),
+            (60, Phase::Replacing),
+            (61, Phase::Ready),
+            (62, Phase::Replacing),
+        ];
+        let expected = [true, false, true, false, false, false, false, true];
+        assert_eq!(waits(&views), expected);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use muster_types::{
 use crate::state::State;
 
 /// Returns whether a slot of the service is between a task that was ordered to stop and a successor that has not run
-/// yet.
+/// yet. A successor that finds no node since its predecessor's node went down is not about to run.
 pub(super) fn is_awaited(state: &State, service: ServiceId, down: &BTreeSet<NodeId>) -> bool {
     let mut candidates = state
         .tasks_of_service(service)
@@ -22,7 +22,10 @@ pub(super) fn is_awaited(state: &State, service: ServiceId, down: &BTreeSet<Node
             .tasks_of_slot(service, successor.slot)
             .filter(|task| task.status.running_at.is_some())
             .max_by_key(|task| (task.created_at, task.id));
-        predecessor.is_some_and(|task| stops_by_order(task, down))
+        predecessor.is_some_and(|task| {
+            let is_stranded = successor.node_id.is_none() && is_on_any(task, down);
+            stops_by_order(task, down) && !is_stranded
+        })
     })
 }
 
@@ -114,6 +117,17 @@ mod tests {
         }
         assert!(!awaits(&[old(1, TaskState::Running), starting(2)], &[1]));
         assert!(!awaits(&[old(1, TaskState::Shutdown), starting(2)], &[2]));
+    }
+
+    #[test]
+    fn clients_stop_waiting_when_the_node_with_the_data_is_lost_during_a_release() {
+        let mut lost = task(2, DesiredState::Shutdown, TaskState::Starting);
+        lost.node_id = Some(NodeId::from_bits(1));
+        let mut unplaced = task(3, DesiredState::Running, TaskState::Pending);
+        unplaced.node_id = None;
+        let tasks = [old(1, TaskState::Shutdown), lost, unplaced];
+        assert!(awaits(&tasks, &[]));
+        assert!(!awaits(&tasks, &[1]));
     }
 
     #[test]
