@@ -241,6 +241,10 @@ fn an_edit_moves_no_layer_of_the_base() {
 
     let first = deploy(1);
     assert!(first[1] > BASE_BYTES && first[2] > BASE_BYTES, "{first:?}");
+    if muster_lab::docker::has_containerd_store() {
+        let calls = laptop.ok("cat calls");
+        assert!(!calls.contains("save"), "{calls}");
+    }
     for edit in [2, 3] {
         let moved = deploy(edit);
         assert!(
@@ -266,15 +270,21 @@ fn an_edit_moves_no_layer_of_the_base() {
     run(KILLING_DOCKER);
     let said = run("echo 4 >site/edit; admin stack build -c compose.yml shop || cat images");
     assert!(said.contains("muster-build"), "{said}");
+    laptop.until(r#"[ -z "$(tr -d '\0' </proc/$(<pusher)/cmdline)" ]"#);
     laptop.until(&format!("{DOCKER}; {HAS_NO_PUSH_TAG}"));
 }
 
 const HAS_NO_PUSH_TAG: &str =
     "images=$(docker image ls --digests); [[ $images != *muster-build* ]]";
-/// In place of a push, lists the images in the file `images`, and kills the command.
+/// In place of a push, writes the files `images` and `pusher`, kills the command, and hangs.
 const KILLING_DOCKER: &str = r#"rm docker; cat >docker.new <<END
 #!/bin/bash
-[ \$1 != push ] || { $(command -v docker) image ls >$HOME/images; kill -KILL \$PPID; exit; }
+if [ \$1 = push ]; then
+    $(command -v docker) image ls >$HOME/images
+    echo \$\$ >$HOME/pusher
+    kill -KILL \$PPID
+    exec sleep 600
+fi
 exec $(command -v docker) "\$@"
 END
 mv docker.new docker; chmod +x docker"#;

@@ -3,8 +3,9 @@
 //! `image push`, the builds of a stack, and [`super::share`] call this module. It hides the differences between the
 //! three programs, and knows nothing about the cluster.
 //!
-//! No shell interprets their arguments. The programs read no input, and are killed if their future is dropped. Their
-//! output never reaches this command's standard output. The value of a build secret is never part of a command line.
+//! No shell interprets their arguments. The programs read no input, and are stopped if their future is dropped or this
+//! process dies. Their output never reaches this command's standard output. The value of a build secret is never part
+//! of a command line.
 
 use std::{
     ffi::OsStr,
@@ -19,6 +20,11 @@ use std::{
 use muster_archive::LocalImage;
 use muster_compose::{build::BuildCommand, stack::ContentSource};
 use muster_types::rfc3339::UtcTime;
+use nix::{
+    errno::Errno,
+    sys::{prctl::set_pdeathsig, signal::Signal},
+    unistd::{getpid, getppid},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
     process::{Child, Command},
@@ -97,6 +103,7 @@ impl ImageBuilder {
     fn command(&self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = Command::new(&self.path);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
+        stop_with_this_process(&mut command);
         command
     }
 
@@ -205,7 +212,8 @@ impl ImageBuilder {
 
     /// Starts a process that removes the name `target` once the result is dropped, or this process exits in any way.
     ///
-    /// It keeps the registry's socket open, so no other command uses the same address and name before the removal.
+    /// It keeps the registry's socket open until then. So no other command uses the same name, and no other user
+    /// receives the layers of a push that is being stopped.
     pub(crate) fn untag_later(&self, target: &str, registry: BorrowedFd<'_>) -> io::Result<Child> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", RUN_AFTER_INPUT, "sh"]).arg(&self.path);
@@ -218,15 +226,9 @@ impl ImageBuilder {
 
     /// Has docker's engine push the image with the name `target`. The output and the result are dropped, because the
     /// registry knows best what has arrived.
-    ///
-    /// docker inherits the registry's socket as its standard input. If this process is killed, the port stays bound
-    /// while the push continues, so no other user can listen there and receive the layers.
-    pub(crate) async fn push(&self, target: &str, registry: BorrowedFd<'_>) {
-        let Ok(socket) = registry.try_clone_to_owned() else {
-            return;
-        };
+    pub(crate) async fn push(&self, target: &str) {
         let mut command = self.command(["push", "--quiet", "--", target]);
-        command.stdin(socket).env_remove("DOCKER_CONTENT_TRUST");
+        command.env_remove("DOCKER_CONTENT_TRUST");
         drop(command.output().await);
     }
 
@@ -330,6 +332,23 @@ impl ImageBuilder {
         let id = fs::read_to_string(id_file)
             .map_err(|_| io::Error::other(format!("{} has named no image", self.name)))?;
         Ok(with_algorithm(id.trim()))
+    }
+}
+
+/// Has the kernel send SIGTERM to the program when this process dies, even of SIGKILL.
+#[expect(unsafe_code, reason = "only the child itself can request the signal")]
+fn stop_with_this_process(command: &mut Command) {
+    let parent = getpid();
+    let request_signal = move || -> io::Result<()> {
+        set_pdeathsig(Signal::SIGTERM)?;
+        if getppid() != parent {
+            return Err(Errno::ESRCH.into());
+        }
+        Ok(())
+    };
+    // SAFETY: the closure makes two system calls. It neither allocates nor takes a lock.
+    unsafe {
+        command.pre_exec(request_signal);
     }
 }
 

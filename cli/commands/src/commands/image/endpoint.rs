@@ -140,7 +140,7 @@ impl<'a> Endpoint<'a> {
     }
 
     async fn receive(&self, name: &str, claim: Claim) -> Option<PushedImage> {
-        let push = self.builder.push(&self.target, self.listener.as_fd());
+        let push = self.builder.push(&self.target);
         let received = server::serve_during(&self.listener, claim, push).await;
         match PushedImage::read(&received) {
             Ok(image) => Some(image),

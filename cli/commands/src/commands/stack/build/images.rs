@@ -126,12 +126,16 @@ impl<'a> BuiltImages<'a> {
         if wanted.is_empty() {
             return Ok(());
         }
-        // A cluster without the lowest layer needs about the whole image. An export is then faster, because the engine
-        // does not compress it.
+        // A cluster without the lowest layer needs about the whole image. The classic store exports that faster than it
+        // pushes, because a push compresses. The containerd store pushes its files as they are, and exports slowly.
+        // Only the classic store has the config digest as the id of a build.
+        let config = &described.image.variants[0].config;
+        let is_classic_store = self.described.contains_key(config);
         let needs_base = described
             .base_layer()
             .is_some_and(|layer| wanted.contains(layer));
-        if !needs_base
+        let prefers_export = needs_base && is_classic_store;
+        if !prefers_export
             && let Some(endpoint) = &mut self.endpoint
             && let Some(fetched) = endpoint.fetch(name, described, &wanted).await
             && fetched.image.variants == described.image.variants
@@ -139,8 +143,7 @@ impl<'a> BuiltImages<'a> {
             self.blobs.extend(fetched.image.blobs);
         }
         if !self.absent(missing).is_empty() {
-            self.export(name, &described.image.variants[0].config)
-                .await?;
+            self.export(name, config).await?;
         }
         Ok(())
     }
