@@ -198,7 +198,7 @@ echo \$1 >>$HOME/calls
 [ \$1 != push ] || for user in 0 65534; do
     setpriv --reuid \$user curl -qs -o /dev/null -w "\$user %{http_code}\n" http://\${4%%/*}/v2/ >>$HOME/calls
 done
-[ \$1 != push ] || [ ! -S /dev/stdin ] || echo holds the port >>$HOME/calls
+[ \$1 != rmi ] || [ ! -S /dev/fd/3 ] || echo holds the port >>$HOME/calls
 exec $(command -v docker) "\$@"
 END
 chmod +x docker"#;
@@ -258,7 +258,7 @@ fn an_edit_moves_no_layer_of_the_base() {
             assert_eq!(count, 1, "{calls}");
         }
         assert!(calls.contains("0 200\n65534 000"), "{calls}");
-        assert!(calls.contains("holds the port"), "{calls}");
+        laptop.until("grep 'holds the port' calls");
         for name in ["shop_api", "shop_web"] {
             let served = laptop.ok(&format!("admin exec {name} cat /edit"));
             assert_eq!(served, edit.to_string());

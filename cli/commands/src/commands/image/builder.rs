@@ -3,9 +3,9 @@
 //! `image push`, the builds of a stack, and [`super::share`] call this module. It hides the differences between the
 //! three programs, and knows nothing about the cluster.
 //!
-//! No shell interprets their arguments. The programs read no input, and are stopped if their future is dropped or this
-//! process dies. Their output never reaches this command's standard output. The value of a build secret is never part
-//! of a command line.
+//! No shell interprets their arguments. The programs read no input, and are stopped if their future is dropped or, on
+//! Linux, this process dies. Their output never reaches this command's standard output. The value of a build secret is
+//! never part of a command line.
 
 use std::{
     ffi::OsStr,
@@ -20,11 +20,6 @@ use std::{
 use muster_archive::LocalImage;
 use muster_compose::{build::BuildCommand, stack::ContentSource};
 use muster_types::rfc3339::UtcTime;
-use nix::{
-    errno::Errno,
-    sys::{prctl::set_pdeathsig, signal::Signal},
-    unistd::{getpid, getppid},
-};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
     process::{Child, Command},
@@ -103,6 +98,7 @@ impl ImageBuilder {
     fn command(&self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = Command::new(&self.path);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
+        #[cfg(target_os = "linux")]
         stop_with_this_process(&mut command);
         command
     }
@@ -336,8 +332,15 @@ impl ImageBuilder {
 }
 
 /// Has the kernel send SIGTERM to the program when this process dies, even of SIGKILL.
+#[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "only the child itself can request the signal")]
 fn stop_with_this_process(command: &mut Command) {
+    use nix::{
+        errno::Errno,
+        sys::{prctl::set_pdeathsig, signal::Signal},
+        unistd::{getpid, getppid},
+    };
+
     let parent = getpid();
     let request_signal = move || -> io::Result<()> {
         set_pdeathsig(Signal::SIGTERM)?;
