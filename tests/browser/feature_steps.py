@@ -88,7 +88,7 @@ SERVICE: list[Step] = [
     ("service promote", "muster service promote $P-web"),
     ("service scale", "muster service scale $P-web=1"),
     ("", "admin service update --canary 0 $P-web"),
-    ("secret update", "muster secret update $P-key stack.yml"),
+    ("secret update", "muster secret update $P-key own.key"),
     ("cert add", "muster cert add own.crt own.key"),
     ("dns-zone add", "muster dns-zone add $ZONE --provider rfc2136 --credentials tsig --server $LAPTOP"),
     ("address add", "muster address add $P.$ZONE"),
