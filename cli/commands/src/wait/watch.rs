@@ -25,6 +25,14 @@ pub enum Verbosity {
     Quiet,
 }
 
+/// Who confirms that the routes of a service work, once it has converged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteCheck {
+    InWait,
+    /// The caller confirms those of several services together.
+    ByCaller,
+}
+
 /// The service and the change to wait for.
 #[derive(Debug)]
 pub struct ServiceWait<'a> {
@@ -33,6 +41,7 @@ pub struct ServiceWait<'a> {
     pub name: &'a str,
     pub change: ServiceChange,
     pub verbosity: Verbosity,
+    pub route_check: RouteCheck,
 }
 
 enum WaitOutcome {
@@ -121,6 +130,9 @@ async fn follow(
         *latest = Some(Box::new(snapshot));
         match outcome {
             None => {}
+            Some(Ok(text)) if wait.route_check == RouteCheck::ByCaller => {
+                return Ok(WaitOutcome::Converged(text));
+            }
             Some(Ok(text)) => {
                 let service = latest
                     .as_ref()

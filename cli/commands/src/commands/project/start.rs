@@ -19,10 +19,11 @@ use super::{
 };
 use crate::{
     commands::service::wait_flags::{AcceptedChange, Change, WaitFlags, open_watches},
-    connect::{Daemon, together},
+    connect::{Daemon, Host, together},
     context::{BatchOutcome, Context},
     error::Error,
     view::ServiceView,
+    wait::{routes, watch::RouteCheck},
 };
 
 /// Start services of the project that are stopped or have exited
@@ -258,6 +259,24 @@ struct StartedService {
     verb: Option<&'static str>,
 }
 
+/// Returns for each service whether its routes work. Fails if the user interrupts the check.
+async fn confirm_routes(
+    services: &[&StartedService],
+    host: &Host,
+) -> Result<Vec<Result<(), Error>>, Error> {
+    let specs: Vec<&ServiceSpec> = services
+        .iter()
+        .map(|started| &started.before.spec)
+        .collect();
+    let checks = specs.chunks(1).map(|spec| routes::confirm(host, spec));
+    // Without routes the checks end at once, and the signal keeps its default action.
+    tokio::select! {
+        biased;
+        confirmations = together(checks) => Ok(confirmations),
+        _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster status`".to_owned())),
+    }
+}
+
 #[derive(Debug, Default)]
 struct StartProgress {
     /// The services that have not been waited for, by their full names.
@@ -360,13 +379,25 @@ impl StartProgress {
             .map(|started| AcceptedChange::of(&started.before, Change::Spec, started.version))
             .collect();
         let watches = open_watches(&changes, daemon).await;
+        let mut converged = Vec::new();
         for ((started, accepted), opened) in services.iter().zip(changes).zip(watches) {
             let name = accepted.name;
             let flags = WaitFlags {
                 detach: false,
                 quiet: started.verb.is_none(),
             };
-            if let Err(error) = flags.wait_on(accepted, opened, context).await {
+            match flags
+                .wait_on(accepted, opened, RouteCheck::ByCaller, context)
+                .await
+            {
+                Ok(()) => converged.push(started),
+                Err(error) => self.fail(name, error, context)?,
+            }
+        }
+        let confirmations = confirm_routes(&converged, &context.host).await?;
+        for (started, confirmation) in converged.into_iter().zip(confirmations) {
+            let name = &started.before.spec.name;
+            if let Err(error) = confirmation {
                 self.fail(name, error, context)?;
             } else if let Some(verb) = started.verb {
                 context.out.line(format_args!("{verb}ed service {name}"))?;

@@ -13,6 +13,7 @@ use crate::{
     context::{BatchOutcome, Context},
     error::Error,
     spec::change::scaled,
+    wait::watch::RouteCheck,
 };
 
 /// Change the number of replicas
@@ -77,7 +78,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .collect();
     let watches = open_watches(&changes, &daemon).await;
     for (accepted, opened) in changes.into_iter().zip(watches) {
-        let waited = args.wait.wait_on(accepted, opened, context).await;
+        let waited = args
+            .wait
+            .wait_on(accepted, opened, RouteCheck::InWait, context)
+            .await;
         each.note(waited, context.out)?;
     }
     each.outcome()

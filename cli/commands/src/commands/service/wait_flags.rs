@@ -13,7 +13,7 @@ use crate::{
     context::Context,
     error::Error,
     view::{ServiceView, service::RolloutView},
-    wait::watch::{self, ServiceWait, ServiceWatch, Verbosity},
+    wait::watch::{self, RouteCheck, ServiceWait, ServiceWatch, Verbosity},
 };
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -100,7 +100,8 @@ impl WaitFlags {
         accepted: AcceptedChange<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
-        self.wait_on(accepted, None, context).await
+        self.wait_on(accepted, None, RouteCheck::InWait, context)
+            .await
     }
 
     /// Like [`Self::wait`], with this change's entry from [`open_watches`].
@@ -108,6 +109,7 @@ impl WaitFlags {
         &self,
         accepted: AcceptedChange<'_>,
         opened: Option<ServiceWatch>,
+        route_check: RouteCheck,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
         if self.detach {
@@ -120,6 +122,7 @@ impl WaitFlags {
             service_id: accepted.service_id,
             name: accepted.name,
             change: accepted.service_change(),
+            route_check,
             verbosity: if self.quiet {
                 Verbosity::Quiet
             } else {

@@ -19,7 +19,9 @@ fn names() -> Vec<String> {
 fn large_world(overlapping_methods: &[&'static str]) -> DaemonState {
     let mut world = world();
     for name in names() {
-        let flags = format!("--name {name} -l com.docker.stack.namespace=shop app:1");
+        let flags = format!(
+            "--name {name} -l com.docker.stack.namespace=shop -l traefik.enable=true app:1"
+        );
         world.services.push(service(&flags));
         world.networks.push(network(&name, "10.64.0.0/20"));
         world.files.push(file(FileKind::Secret, &name));
@@ -63,9 +65,9 @@ fn the_services_of_a_wave_stop_together() {
 
 #[test]
 fn the_services_of_a_wave_restart_and_are_watched_together() {
-    let mut world = large_world(&["GetService", "UpdateService", "WatchService"]);
+    let mut world = large_world(&["GetService", "UpdateService", "WatchService", "ListRoutes"]);
     // The fake daemon sends every watch the same snapshot, and gives every update this version.
-    let mut restarted = service("--name restarted app:1");
+    let mut restarted = service("--name restarted -l traefik.enable=true app:1");
     restarted.version = 20;
     world.watched = vec![v1::WatchServiceResponse {
         tasks: vec![task(&restarted, 1, "t1", TaskState::Running)],
