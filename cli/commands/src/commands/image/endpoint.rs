@@ -55,6 +55,8 @@ pub(crate) struct Endpoint<'a> {
 pub(crate) struct PushedImage {
     /// Its `blobs` have the configuration, and only those layers that have arrived.
     pub(crate) image: LocalImage,
+    /// Whether the engine has pushed as Docker's containerd store does. The id of a build does not show the store.
+    pub(crate) is_from_containerd_store: bool,
     /// For each layer, the cluster's digest and the engine's.
     layers: Vec<(String, String)>,
 }
@@ -200,7 +202,11 @@ impl PushedImage {
             config: config_digest,
             layers: config.rootfs.diff_ids,
         });
-        Ok(Self { image, layers })
+        Ok(Self {
+            image,
+            is_from_containerd_store: received.has_config_type,
+            layers,
+        })
     }
 
     /// Returns the cluster's digest of the lowest layer.
@@ -301,6 +307,10 @@ mod tests {
         for (id, config_type) in [(digest(CONFIG), "*/*"), (digest("other"), CONFIG_TYPE)] {
             let claim = Claim::AllLayers { config: id };
             let described = push(claim, CONFIG, config_type).await.unwrap();
+            assert_eq!(
+                described.is_from_containerd_store,
+                config_type == CONFIG_TYPE
+            );
             assert_eq!(described.image.variants[0].layers, ["base", "edit"]);
             assert!(described.image.blobs.keys().eq([&digest(CONFIG)]));
 

@@ -61,6 +61,8 @@ pub(super) struct Received {
     pub(super) manifest: Vec<u8>,
     /// By the digests that the engine has stated.
     pub(super) blobs: BTreeMap<String, ArchivedFile>,
+    /// Whether the engine has named one of the [`CONFIG_TYPES`].
+    pub(super) has_config_type: bool,
 }
 
 struct Registry {
@@ -182,16 +184,17 @@ impl Registry {
     }
 
     fn has(&self, digest: &str, headers: &header::HeaderMap) -> bool {
-        if self.received.locked().blobs.contains_key(digest) {
+        let accepted = headers.get(header::ACCEPT);
+        let accepted = accepted.and_then(|value| value.to_str().ok());
+        let accepted = accepted.unwrap_or_default();
+        let has_config_type = CONFIG_TYPES.iter().any(|kind| accepted.contains(*kind));
+        let mut received = self.received.locked();
+        received.has_config_type |= has_config_type;
+        if received.blobs.contains_key(digest) {
             return true;
         }
         match &self.claim {
-            Claim::AllLayers { config } => {
-                let accepted = headers.get(header::ACCEPT);
-                let accepted = accepted.and_then(|value| value.to_str().ok());
-                let accepted = accepted.unwrap_or_default();
-                config != digest && !CONFIG_TYPES.iter().any(|kind| accepted.contains(*kind))
-            }
+            Claim::AllLayers { config } => config != digest && !has_config_type,
             Claim::Only(digests) => digests.contains(digest),
         }
     }

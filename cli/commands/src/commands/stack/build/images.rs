@@ -128,13 +128,10 @@ impl<'a> BuiltImages<'a> {
         }
         // A cluster without the lowest layer needs about the whole image. The classic store exports that faster than it
         // pushes, because a push compresses. The containerd store pushes its files as they are, and exports slowly.
-        // Only the classic store has the config digest as the id of a build.
-        let config = &described.image.variants[0].config;
-        let is_classic_store = self.described.contains_key(config);
         let needs_base = described
             .base_layer()
             .is_some_and(|layer| wanted.contains(layer));
-        let prefers_export = needs_base && is_classic_store;
+        let prefers_export = needs_base && !described.is_from_containerd_store;
         if !prefers_export
             && let Some(endpoint) = &mut self.endpoint
             && let Some(fetched) = endpoint.fetch(name, described, &wanted).await
@@ -143,7 +140,8 @@ impl<'a> BuiltImages<'a> {
             self.blobs.extend(fetched.image.blobs);
         }
         if !self.absent(missing).is_empty() {
-            self.export(name, config).await?;
+            self.export(name, &described.image.variants[0].config)
+                .await?;
         }
         Ok(())
     }
