@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, VolumeCommand},
     rejection::Rejection,
     state::State,
-    volumes::{self, VolumeUsers, removal},
+    volumes::{self, VolumeUsers, operations::standbys, removal},
 };
 use muster_proto::{
     rejection::RejectionReason,
@@ -60,10 +61,25 @@ impl VolumesApi {
         };
         let sessions = self.handle.sessions.volumes();
         let down = self.handle.leases.down_now();
-        let Repetition::New(targets) = self
-            .handle
-            .inspect(context.first(), |state| targets(state, &down, &request))?
-        else {
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
+        let inspect = |state: &State| {
+            let targets = targets(state, &down, &request)?;
+            if request.node.is_empty() && !request.force {
+                let view = ClusterView {
+                    state,
+                    liveness: &liveness,
+                    now,
+                };
+                standbys::check_removal(view, name).map_err(|error| {
+                    Status::failed_precondition(format!(
+                        "{error}; or give up that copy with `muster volume rm --force {name}`"
+                    ))
+                })?;
+            }
+            Ok(targets)
+        };
+        let Repetition::New(targets) = self.handle.inspect(context.first(), inspect)? else {
             return Ok(Vec::new());
         };
 

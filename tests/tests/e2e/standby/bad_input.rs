@@ -179,3 +179,38 @@ fn a_source_that_is_unmounted_is_not_copied_as_empty() {
     project.fails_over_to(standby, task);
     project.cluster.sh("test -e /var/lib/media/uploads/first");
 }
+
+#[muster_lab::test(full(embedded), lease = 5)]
+fn a_volume_that_its_node_has_lost_is_not_removed_with_its_only_copy() {
+    require!(machines::present());
+    let mut project = Project::on_workers(3, AUTOMATIC);
+    let (primary, standby, task) = project.protected();
+    project.cluster.sh("muster service scale shop_app=0");
+    let shown = project
+        .cluster
+        .sh(&format!("muster volume inspect {VOLUME}"));
+    let shown: serde_json::Value = serde_json::from_str(&shown).expect("JSON");
+    let data = shown[0]["Copies"][0]["Mountpoint"]
+        .as_str()
+        .expect("a path");
+    assert!(data.contains(VOLUME), "{data}");
+    project
+        .cluster
+        .on(primary, &format!("rm -r \"$(dirname {data})\""));
+    project
+        .cluster
+        .sh("muster service scale --detach shop_app=1");
+    project.cluster.until_shown(PROBLEM_KINDS, "volume-missing");
+
+    project.cluster.sh("muster down");
+    let promotion = format!("muster volume promote {VOLUME}");
+    project
+        .cluster
+        .rejected(&format!("muster volume rm {VOLUME}"), &promotion);
+    project.cluster.power_off(primary);
+    project
+        .cluster
+        .until(&format!("{promotion} --host-is-off --yes"));
+    project.cluster.sh("muster up --quiet");
+    project.continues_on(standby, task);
+}

@@ -24,8 +24,8 @@ use muster_types::{
 pub use self::{
     placement::{NoStandby, choose},
     promotion::{
-        CopyAge, Failover, FailoverObstacle, PromotionError, check_failover, check_replacement,
-        copy, failover, fence_remaining, preparation_failure, promote,
+        CopyAge, Failover, FailoverObstacle, PromotionError, check_failover, check_removal,
+        check_replacement, copy, failover, fence_remaining, preparation_failure, promote,
     },
     shutdown::delays_shutdown,
 };

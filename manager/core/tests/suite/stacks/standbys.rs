@@ -501,6 +501,21 @@ fn a_primary_that_has_lost_its_data_keeps_its_copy_for_a_promotion() {
 }
 
 #[test]
+fn only_the_removal_of_a_lost_volume_is_rejected_for_its_copy() {
+    let (mut cluster, standby) = shop(MANUAL);
+    assert!(standbys::check_removal(view(&cluster.world), "data").is_ok());
+    cluster.commit(Command::Volumes(VolumeCommand::Report {
+        node: standby.primary,
+        changes: vec![("data".to_owned(), None)],
+    }));
+    assert!(matches!(
+        standbys::check_removal(view(&cluster.world), "data"),
+        Err(PromotionError::PrimaryLacksData { .. })
+    ));
+    assert!(standbys::check_removal(view(&cluster.world), "uploads").is_ok());
+}
+
+#[test]
 fn the_node_with_the_copy_learns_that_a_lost_volume_was_reset() {
     let (mut cluster, standby) = shop(MANUAL);
     cluster.commit(Command::Volumes(VolumeCommand::Report {

@@ -481,6 +481,18 @@ pub fn check_replacement(view: ClusterView<'_>, name: &str) -> Result<(), Promot
     }
 }
 
+/// Rejects the removal of a volume whose node has lost it, while its standby has a copy. That node has nothing to keep
+/// as former data, and the copy ends with the volume.
+pub fn check_removal(view: ClusterView<'_>, name: &str) -> Result<(), PromotionError> {
+    let state = view.state;
+    let volume = state.volumes().get(name);
+    let is_missing = volume.is_some_and(|volume| state.volumes().is_missing(volume));
+    match standby_of(state, name) {
+        Some(row) if is_missing => primary_lacks_data(view, row).map_or(Ok(()), Err),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Returns the standby that copies the present data of the volume.
 fn standby_of<'a>(state: &'a State, name: &str) -> Option<&'a Standby> {
     let row = state.standbys().of_volume(name)?;
