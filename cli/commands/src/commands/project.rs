@@ -83,7 +83,6 @@ impl ProjectFlags {
         !self.chooses_project() && self.env_file.is_empty() && self.profile.is_empty()
     }
 
-    /// Returns whether the flags name a project, in place of that of the working directory.
     /// Returns the flags as a user types them.
     pub(crate) fn words(&self) -> Vec<String> {
         let mut words = Vec::new();
@@ -106,6 +105,7 @@ impl ProjectFlags {
         words
     }
 
+    /// Returns whether the flags name a project, in place of that of the working directory.
     fn chooses_project(&self) -> bool {
         self.project_name.is_some() || self.project_directory.is_some() || !self.file.is_empty()
     }
