@@ -85,11 +85,11 @@ pub struct BatchOutcome {
 }
 
 impl BatchOutcome {
-    /// Prints the error of one object. Only a broken pipe aborts the command.
+    /// Prints the error of one object. Only Ctrl-C and a broken pipe abort the command.
     pub fn note(&mut self, outcome: Result<(), Error>, out: &mut Out) -> Result<(), Error> {
         match outcome {
             Ok(()) => Ok(()),
-            Err(Error::BrokenPipe) => Err(Error::BrokenPipe),
+            Err(error @ (Error::Interrupted(_) | Error::BrokenPipe)) => Err(error),
             Err(error) => {
                 self.failed = true;
                 out.error(&error);

@@ -13,6 +13,9 @@ pub enum Error {
     /// The command was valid but could not be carried out.
     #[error("{0}")]
     Failed(String),
+    /// Ctrl-C has ended a wait, so its outcome is unknown. The command goes on with no other object.
+    #[error("{0}")]
+    Interrupted(String),
     /// The daemon rejected the request.
     #[error("{}", sentence(.0))]
     Rejected(#[source] Box<Status>),
@@ -35,7 +38,10 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::Usage(_) => Self::EXIT_USAGE,
-            Error::Failed(_) | Error::Rejected(_) | Error::AlreadyReported => Self::EXIT_FAILED,
+            Error::Failed(_)
+            | Error::Interrupted(_)
+            | Error::Rejected(_)
+            | Error::AlreadyReported => Self::EXIT_FAILED,
             Error::Exit(code) => *code,
             Error::BrokenPipe => 0,
         }
@@ -45,7 +51,7 @@ impl Error {
     #[must_use]
     pub fn shown(&self) -> Option<String> {
         match self {
-            Error::Usage(_) | Error::Failed(_) | Error::Rejected(_) => {
+            Error::Usage(_) | Error::Failed(_) | Error::Interrupted(_) | Error::Rejected(_) => {
                 Some(format!("muster: {self}"))
             }
             Error::AlreadyReported | Error::Exit(_) | Error::BrokenPipe => None,
@@ -60,6 +66,7 @@ impl Error {
             Error::Rejected(status) => status.code() == Code::Unavailable || is_transport(status),
             Error::Failed(_)
             | Error::Usage(_)
+            | Error::Interrupted(_)
             | Error::AlreadyReported
             | Error::Exit(_)
             | Error::BrokenPipe => false,
@@ -73,6 +80,7 @@ impl Error {
             Error::Rejected(status) => Some(status.code()),
             Error::Usage(_)
             | Error::Failed(_)
+            | Error::Interrupted(_)
             | Error::AlreadyReported
             | Error::Exit(_)
             | Error::BrokenPipe => None,

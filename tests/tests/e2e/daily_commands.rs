@@ -1,4 +1,4 @@
-//! `cp`, `port-forward` and `service restart` from a laptop with a token.
+//! `cp`, `port-forward`, `service restart` and Ctrl-C from a laptop with a token.
 
 use muster_lab::require;
 use muster_tests::{binary, busybox, engine, laptop::Laptop};
@@ -105,4 +105,23 @@ fn port_forward_reaches_the_loopback_of_a_task_across_a_restart() {
     laptop.ok(
         "muster stack deploy -c compose.yml --dry-run shop | grep 'shop_db, which is unchanged'",
     );
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_wait_that_ctrl_c_ends_is_no_success() {
+    require!(busybox::present());
+    let laptop = laptop();
+    for command in [
+        "service update --health-cmd false --health-start-period 5m shop_db",
+        "restart --project-name shop",
+    ] {
+        // A command in the background ignores the signal until it waits.
+        let script = format!(
+            "muster {command} >&2 &
+            for attempt in {{1..600}}; do kill -INT $! 2>/dev/null || break; sleep 0.1; done
+            wait $!"
+        );
+        let said = laptop.fails(&script, "continues in the background");
+        assert!(!said.contains("restarted service"), "{said}");
+    }
 }

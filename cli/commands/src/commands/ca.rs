@@ -151,10 +151,9 @@ async fn rotate(
     }
     tokio::select! {
         outcome = follow(begun, daemon, context.out) => outcome,
-        _ = tokio::signal::ctrl_c() => {
-            context.out.note("the rotation continues in the background; `muster ca` shows its progress");
-            Ok(())
-        }
+        _ = tokio::signal::ctrl_c() => Err(Error::Interrupted(
+            "the rotation continues in the background; `muster ca` shows its progress".to_owned(),
+        )),
     }
 }
 

@@ -182,25 +182,14 @@ async fn follow(
         biased;
         outcome = until_over(&moves, daemon, &mut tally, &mut latest, out) => outcome,
         timeout = late => Err(Error::Failed(unfinished(&moves, &latest, timeout))),
-        _ = tokio::signal::ctrl_c() => Ok(WaitOutcome::Interrupted(
-            "the moves continue in the background; watch them with `muster rebalance --dry-run` and `muster node ps`",
+        _ = tokio::signal::ctrl_c() => Err(Error::Interrupted(
+            "the moves continue in the background; watch them with `muster rebalance --dry-run` and `muster node ps`"
+                .to_owned(),
         )),
     };
     tally.end(out);
-    match outcome? {
-        WaitOutcome::Over => report_moves(&moves, &latest, out),
-        WaitOutcome::Interrupted(text) => {
-            out.note(text);
-            Ok(())
-        }
-    }
-}
-
-enum WaitOutcome {
-    /// Every move is over.
-    Over,
-    /// The moves continue without this command.
-    Interrupted(&'static str),
+    outcome?;
+    report_moves(&moves, &latest, out)
 }
 
 /// Waits until all moves are over. `latest` gets their progress in the order of `moves`.
@@ -210,7 +199,7 @@ async fn until_over(
     tally: &mut Tally,
     latest: &mut Vec<v1::TaskProgress>,
     out: &mut Out,
-) -> Result<WaitOutcome, Error> {
+) -> Result<(), Error> {
     let mut responses = ResumingStream::new(async |_| {
         let request = v1::WatchMovesRequest {
             moves: moves.iter().map(|one| one.wire.clone()).collect(),
@@ -229,7 +218,7 @@ async fn until_over(
         *latest = response.tasks;
         tally.show(&tallied(moves, latest), out);
         if state == ProgressState::Converged {
-            return Ok(WaitOutcome::Over);
+            return Ok(());
         }
     }
 }

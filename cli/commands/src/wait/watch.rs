@@ -44,11 +44,6 @@ pub struct ServiceWait<'a> {
     pub route_check: RouteCheck,
 }
 
-enum WaitOutcome {
-    Converged(String),
-    Interrupted,
-}
-
 pub type ServiceWatch = EarlyWatch<Streaming<v1::WatchServiceResponse>, v1::WatchServiceResponse>;
 
 pub async fn open(
@@ -71,40 +66,35 @@ pub async fn until_converged(
 ) -> Result<(), Error> {
     let mut progress = Progress::new(wait.verbosity);
     let mut latest = None;
+    let name = wait.name;
     let outcome = tokio::select! {
         outcome = follow(&wait, opened, &mut progress, &mut latest, out) => outcome,
-        _ = tokio::signal::ctrl_c() => Ok(WaitOutcome::Interrupted),
+        _ = tokio::signal::ctrl_c() => Err(Error::Interrupted(format!(
+            "service {name}: the operation continues in the background; watch it with `muster service ps {name}`"
+        ))),
     };
     progress.end(out);
-    let converged = latest
-        .as_ref()
-        .filter(|_| matches!(outcome, Ok(WaitOutcome::Converged(_))));
+    let converged = latest.as_ref().filter(|_| outcome.is_ok());
     let of_primary = converged.and_then(|snapshot| primary::warning(&snapshot.tasks));
     let closed = latest
         .and_then(|snapshot| snapshot.service)
         .map_or_else(Vec::new, |service| service.closed_ports);
-    let name = wait.name;
-    match (&outcome, wait.verbosity) {
-        (Ok(WaitOutcome::Converged(text)), Verbosity::Progress) => out.note(text),
-        (Ok(WaitOutcome::Converged(_)), Verbosity::Quiet) | (Err(_), _) => {}
-        (Ok(WaitOutcome::Interrupted), _) => out.note(format_args!(
-            "service {name}: the operation continues in the background; watch it with \
-             `muster service ps {name}`"
-        )),
+    if let (Ok(text), Verbosity::Progress) = (&outcome, wait.verbosity) {
+        out.note(text);
     }
     out.warn(&closed_ports::warnings(&closed));
     out.warn(of_primary.as_slice());
     outcome.map(drop)
 }
 
-/// Waits for the outcome. `latest` gets the last snapshot in every case.
+/// Waits for the outcome, and returns the text that reports a success. `latest` gets the last snapshot in every case.
 async fn follow(
     wait: &ServiceWait<'_>,
     opened: Option<ServiceWatch>,
     progress: &mut Progress,
     latest: &mut Option<Box<Snapshot>>,
     out: &mut Out,
-) -> Result<WaitOutcome, Error> {
+) -> Result<String, Error> {
     let mut responses = ResumingStream::new(async |attempt| {
         let daemon = Daemon::connect(wait.host).await?;
         let change = ServiceChange {
@@ -131,7 +121,7 @@ async fn follow(
         match outcome {
             None => {}
             Some(Ok(text)) if wait.route_check == RouteCheck::ByCaller => {
-                return Ok(WaitOutcome::Converged(text));
+                return Ok(text);
             }
             Some(Ok(text)) => {
                 let service = latest
@@ -139,7 +129,7 @@ async fn follow(
                     .and_then(|snapshot| snapshot.service.as_ref());
                 super::routes::confirm(wait.host, service.map(|service| &service.spec).as_slice())
                     .await?;
-                return Ok(WaitOutcome::Converged(text));
+                return Ok(text);
             }
             Some(Err(text)) => return Err(Error::Failed(text)),
         }

@@ -57,19 +57,15 @@ pub(super) async fn until_empty(
     };
     let outcome = tokio::select! {
         biased;
-        outcome = follow(wait, daemon, &mut tally, &mut latest, out) => outcome.map(Some),
+        outcome = follow(wait, daemon, &mut tally, &mut latest, out) => outcome,
         () = timeout => Err(Error::Failed(late(wait, &latest.tasks))),
-        _ = tokio::signal::ctrl_c() => Ok(None),
+        _ = tokio::signal::ctrl_c() => Err(Error::Interrupted(format!(
+            "node {node}: the drain continues in the background; watch it with `muster node ps {node}`",
+            node = wait.node
+        ))),
     };
     tally.end(out);
-    match outcome? {
-        Some(text) => out.note(text),
-        None => out.note(format_args!(
-            "node {node}: the drain continues in the background; watch it with \
-             `muster node ps {node}`",
-            node = wait.node
-        )),
-    }
+    out.note(outcome?);
     Ok(())
 }
 
