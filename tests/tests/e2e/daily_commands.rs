@@ -115,9 +115,9 @@ fn a_wait_that_ctrl_c_ends_is_no_success() {
         "service update --health-cmd false --health-start-period 5m shop_db",
         "restart --project-name shop",
     ] {
-        // A command in the background ignores the signal until it waits.
+        // The command ignores the signal until it waits.
         let script = format!(
-            "muster {command} >&2 &
+            "trap '' INT; muster {command} >&2 &
             for attempt in {{1..600}}; do kill -INT $! 2>/dev/null || break; sleep 0.1; done
             wait $!"
         );

@@ -211,6 +211,9 @@ fn a_volume_that_its_node_has_lost_is_not_removed_with_its_only_copy() {
     project
         .cluster
         .until(&format!("{promotion} --host-is-off --yes"));
-    project.cluster.sh("muster up --quiet");
+    let lost_host = project.cluster.name(primary);
+    project
+        .cluster
+        .sh(&format!("muster up --quiet --assume-empty {lost_host}"));
     project.continues_on(standby, task);
 }
